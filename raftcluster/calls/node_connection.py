@@ -5,7 +5,7 @@ has a thread. A call that waits joins them there in three cases:
 
 * An earlier call, such as a `submit`, is still on its way, and must not be overtaken.
 * The node is older than 0.5, and takes too few sockets for each thread to have one.
-* No further socket can be made, and the shared one works.
+* No further socket can be made, or descriptors are scarce, and the shared one works.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class NodeConnection:
             pending.items = []
         if self._submitted or self._node.minor < MINOR_0_5:
             self._run((pending,))
-        elif self._pool.run_one(pending, self._shared.is_connected):
+        elif self._pool.run_one(pending, self._shared):
             self._run_shared((pending,))
         return pending.answer or self._overdue(pending)
 
@@ -122,7 +122,7 @@ class NodeConnection:
             first = calls[0].outgoing
             node.has_facts.wait(min(GREETING_SECONDS, first.seconds / 4, first.patience / 4))
         if not self._must_share():
-            calls = self._pool.run(calls, self._shared.is_connected)
+            calls = self._pool.run(calls, self._shared)
         if calls:
             self._run_shared(calls)
 

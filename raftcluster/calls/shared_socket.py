@@ -6,6 +6,7 @@ ready at the same time share a write. A worker's socket is made again whenever i
 
 from __future__ import annotations
 
+import _thread
 import os
 import sys
 import threading
@@ -13,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.conversation import Answer, Conversation, PendingCall
@@ -85,6 +87,13 @@ class SharedSocket:
                 raise Unavailable(str(error), subject="thread", remedy="use a call that waits") from error
             self._threads.append(thread)  # It may not have entered itself yet, and `join` needs it.
             self.has_started = True
+
+    def start_if_possible(self) -> None:
+        """Start the thread for calls that can also do without it."""
+        # Under gevent it is a greenlet of its starter's native thread, and only the main one keeps running greenlets.
+        if isinstance(_thread.start_new_thread, BuiltinFunctionType) or threading.get_native_id() == os.getpid():
+            with suppress(Unavailable):
+                self.start()
 
     def put(self, pending: PendingCall) -> None:
         """Begin a call, whose `on_answer` will be called on the thread, or else raise `Unavailable`."""

@@ -4,17 +4,19 @@ A call takes an idle socket or makes one, and puts it back at its end. It holds 
 destructor that interrupts it simply takes another socket. The socket of a call that an exception has ended is closed.
 One whose call has only timed out is kept, because a late answer is known by its number.
 
-A process may be unable to make more sockets, because it has given up its rights or because a limit is reached. Its
-threads then take turns with the sockets that it has.
+A process may be unable to make more sockets, because it has given up its rights or because a limit is reached. The pool
+also leaves the upper half of the descriptors to the program. A call that gets no socket of its own goes over the shared
+one. Until that is connected, the threads take turns with the sockets that the pool has.
 """
 
 from __future__ import annotations
 
 import resource
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from itertools import islice
+from typing import Final, Protocol
 
 from raftcluster.calls.conversation import Conversation, PendingCall
 from raftcluster.calls.known_node import KnownNode
@@ -36,6 +38,13 @@ def retry_pauses() -> Iterator[float]:
         pause = min(2 * pause, LONGEST_RETRY_SECONDS)
 
 
+class OtherWay(Protocol):
+    """What the pool needs of the `SharedSocket`, which takes the calls that get no socket of their own."""
+
+    def is_connected(self) -> bool: ...
+    def start_if_possible(self) -> None: ...
+
+
 class SocketPool:
     """The sockets of one client in one process. Any thread may call it."""
 
@@ -46,16 +55,18 @@ class SocketPool:
         """This has an entry for each thread that makes a call, with its socket."""
         self._line: list[Flag] = []
         """These threads could not connect. The first of them gets the next idle socket."""
+        self._is_crowded = False
+        """True if the newest socket has got one of the upper half of the descriptors."""
 
     @property
     def is_busy(self) -> bool:
         """True while a call is under way."""
         return bool(self._busy)
 
-    def run_one(self, pending: PendingCall, has_other_way: Callable[[], bool]) -> list[PendingCall]:
+    def run_one(self, pending: PendingCall, other_way: OtherWay) -> list[PendingCall]:
         """Do as `run` does for a single call, at less cost if a socket is idle."""
         if self._line or (socket := self.take_idle()) is None:
-            return self.run((pending,), has_other_way)
+            return self.run((pending,), other_way)
         try:
             self._busy[pending] = socket
             is_answered = not self._node.is_closed and socket.exchange(pending)
@@ -65,16 +76,16 @@ class SocketPool:
         finally:
             self._busy.pop(pending, None)
         if not is_answered:
-            return self.run((pending,), has_other_way, socket)
+            return self.run((pending,), other_way, socket)
         self._put_back(socket)
         return []
 
     def run(
-        self, calls: Sequence[PendingCall], has_other_way: Callable[[], bool], first: NodeSocket | None = None
+        self, calls: Sequence[PendingCall], other_way: OtherWay, first: NodeSocket | None = None
     ) -> list[PendingCall]:
         """Make the calls, and wait until each has its `answer`. They may have begun on the socket `first`.
 
-        If no socket can be made and `has_other_way()` is true, return the calls that are still without one.
+        If no socket can be made and the `other_way` is connected, return the calls that are still without one.
         """
         conversation = Conversation(self._node)
         for pending in calls:
@@ -87,7 +98,7 @@ class SocketPool:
             while conversation.pending and not self._line and (socket := self.take_idle()):
                 self._converse(socket, conversation)
             if conversation.pending:
-                self._keep_connecting(conversation, has_other_way)
+                self._keep_connecting(conversation, other_way)
         finally:
             self._busy.pop(conversation, None)
         return list(conversation.pending.values())
@@ -126,7 +137,7 @@ class SocketPool:
         for turn in self._line.copy():
             turn.set()
 
-    def _keep_connecting(self, conversation: Conversation, has_other_way: Callable[[], bool]) -> None:
+    def _keep_connecting(self, conversation: Conversation, other_way: OtherWay) -> None:
         """Try new sockets, and those that other threads put back, until the calls have ended."""
         turn = Flag()
         try:
@@ -137,15 +148,14 @@ class SocketPool:
                 elif self._line[:1] == [turn] and (socket := self.take_idle()):
                     self._leave_line(turn)
                     self._converse(socket, conversation)
-                elif (socket := NodeSocket.connect(self._node)) is None:
-                    conversation.on_no_socket(time.monotonic())
-                elif self._is_too_many(socket):
-                    socket.socket.close()
+                elif socket := self._connect(conversation, other_way):
+                    self._converse(socket, conversation, turn)
+                elif self._node.failure is None:
                     conversation.on_socket(None)  # The node runs, so the calls may wait until their deadline.
                 else:
-                    self._converse(socket, conversation, turn)
+                    conversation.on_no_socket(time.monotonic())
                 seconds_left = conversation.expire(time.monotonic())
-                if not conversation.pending or has_other_way():
+                if not conversation.pending or other_way.is_connected():
                     return
                 if turn not in self._line:
                     self._line.append(turn)
@@ -154,12 +164,23 @@ class SocketPool:
         finally:
             self._leave_line(turn)
 
-    def _is_too_many(self, socket: NodeSocket) -> bool:
-        """Return True if a new socket has one of the upper half of the descriptors, which is left to the program."""
-        open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if socket.socket.fileno() < open_files // 2:
-            return False
-        return sum(busy is not None for busy in self._busy.copy().values()) >= KEPT_SOCKETS
+    def _connect(self, conversation: Conversation, other_way: OtherWay) -> NodeSocket | None:
+        """Return a new socket, or None if none can be made or the descriptors are left to the program."""
+        if self._may_have_socket(conversation):
+            socket = NodeSocket.connect(self._node)
+            if socket is None:
+                return None
+            open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+            self._is_crowded = socket.socket.fileno() >= open_files // 2
+            if self._may_have_socket(conversation):
+                return socket
+            socket.socket.close()
+        other_way.start_if_possible()
+        return None
+
+    def _may_have_socket(self, conversation: Conversation) -> bool:
+        """Return True while descriptors are plentiful, and otherwise for the `KEPT_SOCKETS` oldest callers."""
+        return not self._is_crowded or conversation in islice(self._busy.copy(), KEPT_SOCKETS)
 
     def _converse(self, socket: NodeSocket, conversation: Conversation, turn: Flag | None = None) -> None:
         """Use the socket until the calls have ended or it is lost. The caller keeps its `turn` until it is greeted."""

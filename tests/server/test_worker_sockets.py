@@ -15,6 +15,7 @@ import pytest
 
 from raftcluster import Client, Mail, NotRunning, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.calls import socket_pool
+from raftcluster.calls.node_socket import NodeSocket
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.internal.quiet_log import QuietLog
@@ -97,8 +98,37 @@ def test_200_threads_share_a_worker_without_a_thread_of_ours(server, worker):
     eventually(lambda: server.stats()["connections"] <= socket_pool.KEPT_SOCKETS)
 
 
-def test_threads_leave_descriptors_to_the_program(node, worker, monkeypatch):
+@pytest.fixture
+def scarce_descriptors(monkeypatch):
     monkeypatch.setattr(socket_pool, "resource", SimpleNamespace(getrlimit=lambda _: (2, 2), RLIMIT_NOFILE=None))
+
+
+@pytest.mark.usefixtures("scarce_descriptors")
+def test_600_threads_with_few_descriptors_neither_connect_in_vain_nor_wait_for_each_other(node, worker, monkeypatch):
+    worker.about()
+    worker.connection()._pool.close_idle()
+    worker.config.keys()  # The pool learns from this call's new socket that descriptors are scarce.
+    connects = []
+    connect = NodeSocket.connect
+    monkeypatch.setattr(NodeSocket, "connect", lambda known: connects.append(known) or connect(known))
+    held = []
+    expected = node.greylist.check(**MAIL)
+    node.greylist.submit = lambda on_verdict, **_: held.append(on_verdict)
+    with ThreadPoolExecutor(600) as pool:
+        checks = [pool.submit(worker.greylist.check, **MAIL, deadline=60) for _ in range(600)]
+        eventually(lambda: len(held) == 600, what="all checks are at the node at once")
+        for on_verdict in held:
+            on_verdict(expected, None)
+        assert [check.result(60) for check in checks] == [expected] * 600
+    assert len(connects) <= socket_pool.KEPT_SOCKETS
+
+
+@pytest.mark.usefixtures("scarce_descriptors")
+def test_threads_take_turns_if_there_are_few_descriptors_and_no_further_thread(node, worker, monkeypatch):
+    def refuse(shared):
+        raise Unavailable("can't start new thread")
+
+    monkeypatch.setattr("raftcluster.calls.shared_socket.SharedSocket.start", refuse)
     monkeypatch.setattr(socket_pool, "KEPT_SOCKETS", 1)
     held = SimpleQueue()
     expected = node.greylist.check(**MAIL)
