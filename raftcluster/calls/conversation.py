@@ -4,22 +4,37 @@
 2. It waits for its answer until its deadline, and for a node that is down only for its patience.
 3. If a worker loses its socket, the calls that change nothing or carry a request id are repeated on the next one. The
    outcome of the others is unknown. A client of the control socket repeats nothing.
-4. A call without an answer gets an error that tells whether the node may have executed it.
+4. A repetition tells the node when the first attempt began, so that it is not applied again however late it comes. A
+   new call with the request id of one whose outcome is unknown is a repetition, too.
+5. A call without an answer gets an error that tells whether the node may have executed any of its attempts.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+from collections import OrderedDict
 from collections.abc import Callable
+from itertools import dropwhile
 from typing import Final, NamedTuple
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
-from raftcluster.calls.protocol import CANCEL, END, ERROR, ITEM, MORE, VALUE, packed_request
+from raftcluster.calls.protocol import (
+    BEGUN,
+    CANCEL,
+    END,
+    ERROR,
+    ITEM,
+    MINOR_0_6,
+    MORE,
+    VALUE,
+    packed_request,
+    repeated_id,
+)
 from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
 from raftcluster.codec import Value, unpack
-from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal import limits
 
 log = logging.getLogger("raftcluster.workers")
@@ -28,6 +43,8 @@ LATE_ANSWER_SECONDS: Final = 0.02
 """A call waits this much beyond its deadline, so that even one with no time left gets the node's own answer."""
 GREETING_SECONDS: Final = 0.25
 """A node that has accepted a socket gets at least this long to greet it, however small the caller's patience is."""
+UNRESOLVED_CALLS: Final = 16_384
+"""A worker remembers the first attempts of this many calls whose outcome is unknown."""
 _BEFORE_REPEATING: Final = "look at `raftcluster status` before you repeat it"
 
 Answer = tuple[int, Value]
@@ -53,12 +70,32 @@ class OutgoingCall(NamedTuple):
     """The time for which it waits for a node that is down."""
 
 
+class FirstAttempts:
+    """Knows at which index of the log the changes of one worker begin. Any thread may use it."""
+
+    __slots__ = ("index", "unresolved")
+
+    def __init__(self) -> None:
+        self.index = 0
+        """The node has last reported this index. A call that is sent from now on can only be applied after it."""
+        self.unresolved: OrderedDict[bytes, int] = OrderedDict()
+        """Maps the request ids of calls that have ended with an unknown outcome to their `first_index`."""
+
+    def note_unresolved(self, ident: bytes, first_index: int) -> None:
+        """Remember a call for its repetitions, and forget the oldest beyond the limit."""
+        self.unresolved[ident] = min(first_index, self.unresolved.get(ident, first_index))
+        if len(self.unresolved) > UNRESOLVED_CALLS:
+            self.unresolved.popitem(last=False)
+
+
 class PendingCall:
     """A call that has begun. Its times are those of the monotonic clock."""
 
     __slots__ = (
         "answer",
+        "attempts",
         "deadline",
+        "first_index",
         "is_repeated",
         "is_sent",
         "items",
@@ -70,8 +107,15 @@ class PendingCall:
         "unanswered",
     )
 
-    def __init__(self, number: int, outgoing: OutgoingCall, now: float, on_answer: OnAnswer | None = None) -> None:
-        """Raises `FrameError` if the arguments cannot be sent."""
+    def __init__(
+        self,
+        number: int,
+        outgoing: OutgoingCall,
+        now: float,
+        attempts: FirstAttempts | None,
+        on_answer: OnAnswer | None = None,
+    ) -> None:
+        """Only a worker has `attempts`. Raises `FrameError` if the arguments cannot be sent."""
         call, arguments, ident, seconds, _ = outgoing
         is_plain = call.shortcut is not None and type(arguments) is list  # The method of such a call has checked them.
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
@@ -82,7 +126,14 @@ class PendingCall:
         self.deadline = now + (seconds if seconds > 0 else 0.0) + LATE_ANSWER_SECONDS
         self.is_sent = False
         self.is_repeated = False
-        """True once it was sent on a socket that has been lost."""
+        """True if an earlier attempt may have been executed, as when it was sent on a socket that has been lost."""
+        self.attempts = attempts
+        self.first_index = 0
+        """No attempt of this call was applied at this index of the log or before."""
+        if ident is not None and attempts is not None:
+            earlier = attempts.unresolved.get(bytes(ident)) if attempts.unresolved else None
+            self.is_repeated = earlier is not None
+            self.first_index = attempts.index if earlier is None else earlier
         self.unanswered: set[int] | None = None
         """If the caller sets a set here, the call's number is taken out of it after the answer."""
         self.answer: Answer | None = None
@@ -91,9 +142,8 @@ class PendingCall:
 
     def deliver(self, kind: int, value: Value) -> None:
         """Give the caller an answer."""
-        if self.is_repeated and isinstance(value, Unavailable) and self.outgoing.call.draws_id:
-            # Only the repetition is known not to be applied. The first attempt may have been.
-            value = Disconnected(value.message, subject=value.subject, remedy=_BEFORE_REPEATING)
+        if kind == ERROR:
+            value = self.for_all_attempts(value)
         if self.answer is None:
             self.answer = (kind, value)
         if self.on_answer is not None:
@@ -103,6 +153,17 @@ class PendingCall:
                 log.exception("a caller's callback failed")
         if self.unanswered is not None:
             self.unanswered.discard(self.number)
+
+    def for_all_attempts(self, error: RaftclusterError) -> RaftclusterError:
+        """Return the error of the last attempt as it holds for the whole call, and remember an unknown outcome."""
+        if not self.outgoing.call.draws_id:
+            return error
+        if self.is_repeated and isinstance(error, Unavailable | Refusal | NodeTooOld):
+            # Only the repetition is known not to be applied. The first attempt may have been.
+            error = Disconnected(error.message, subject=error.subject, remedy=_BEFORE_REPEATING)
+        if isinstance(error, OutcomeUnknown) and self.attempts is not None and self.outgoing.id is not None:
+            self.attempts.note_unresolved(bytes(self.outgoing.id), self.first_index)
+        return error
 
 
 class Conversation:
@@ -168,6 +229,9 @@ class Conversation:
         pending = self.pending.get(number)
         if pending is None:
             return
+        if kind == BEGUN:
+            self._on_begun(pending, value)
+            return
         if kind != ITEM:
             del self.pending[number]
             if kind == END and pending.items is not None:
@@ -200,8 +264,8 @@ class Conversation:
                 pending.is_sent = False
             if not self._node.is_worker or (pending.is_sent and (call.is_stream or not call.repeatable)):
                 self._give_up(pending, self._error(pending, "the node has disconnected"))
-            else:
-                pending.is_repeated = pending.is_sent
+            elif pending.is_sent:
+                pending.is_repeated = True
 
     # ---- What time does
 
@@ -224,21 +288,37 @@ class Conversation:
 
     # ---- Inside
 
+    def _on_begun(self, begun: PendingCall, index: int) -> None:
+        """Note that the node had applied `index` before it began this call, and those that were sent after it."""
+        if begun.attempts is not None:
+            begun.attempts.index = index
+        for pending in dropwhile(lambda each: each is not begun, self.pending.values()):
+            if not pending.is_repeated:
+                pending.first_index = index
+
     def _queue(self, pending: PendingCall, minor: int) -> None:
+        if pending.attempts is not None and not pending.is_repeated:
+            pending.first_index = pending.attempts.index
         try:
-            self.out.append(pending.packed if minor >= MINOR else self._for_release(pending, minor))
+            self.out.append(
+                pending.packed if minor >= MINOR and not pending.is_repeated else self._for_release(pending, minor)
+            )
         except (NodeTooOld, FrameError) as error:
             self._give_up(pending, error)
         else:
             self._unsent.append(pending)
 
     def _for_release(self, pending: PendingCall, minor: int) -> bytes:
-        """Return the call's message for an older node. Raises `NodeTooOld` or `FrameError` if it cannot take it."""
-        has_small_frames = self._node.is_worker and minor < MINOR_0_5
-        frame_bytes = limits.WORKER_FRAME_BYTES if has_small_frames else limits.FRAME_BYTES
+        """Return the call's message as this node takes it. Raises `NodeTooOld` or `FrameError` if it cannot."""
+        if minor >= MINOR_0_5:
+            frame_bytes = limits.REQUEST_FRAME_BYTES
+        else:
+            frame_bytes = limits.WORKER_FRAME_BYTES if self._node.is_worker else limits.FRAME_BYTES
         if pending.outgoing.call.shortcut is not None and len(pending.packed) < frame_bytes // 2:
             return pending.packed  # These frequent calls are the same in all releases.
         number, name, arguments, ident = unpack(pending.packed, limit_bytes=len(pending.packed))
+        if pending.is_repeated and ident is not None and minor >= MINOR_0_6:
+            ident = repeated_id(ident, pending.first_index)
         return packed_request(number, name, for_older_node(minor, name, arguments), ident, frame_bytes, is_plain=True)
 
     def _give_up(self, pending: PendingCall, error: RaftclusterError) -> None:

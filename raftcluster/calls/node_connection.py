@@ -20,7 +20,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from raftcluster.calls.conversation import GREETING_SECONDS, Answer, OnAnswer, OutgoingCall, PendingCall
+from raftcluster.calls.conversation import GREETING_SECONDS, Answer, FirstAttempts, OnAnswer, OutgoingCall, PendingCall
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
 from raftcluster.calls.protocol import ERROR
 from raftcluster.calls.releases import MINOR
@@ -48,6 +48,7 @@ class NodeConnection:
         self._shared = SharedSocket(self._node, self._pool)
         self._resolve = self._shared.resolve
         self._numbers = count(1)
+        self._attempts = FirstAttempts() if reconnects else None
         self._submitted: set[int] = set()
         """These are the numbers of the unanswered calls that do not wait, without the streams."""
         self._disconnect = partial(_disconnect, os.getpid(), self._node, self._pool, self._shared)
@@ -81,7 +82,7 @@ class NodeConnection:
         Raises `FrameError` if the arguments cannot be sent, and as `check_may_wait` does.
         """
         self.check_may_wait()
-        pending = PendingCall(next(self._numbers), outgoing, time.monotonic())
+        pending = PendingCall(next(self._numbers), outgoing, time.monotonic(), self._attempts)
         if is_listing:
             pending.items = []
         if self._submitted or self._node.minor < MINOR_0_5:
@@ -98,7 +99,7 @@ class NodeConnection:
         calls: dict[int, PendingCall] = {}
         for place, call in enumerate(outgoing):
             try:
-                calls[place] = PendingCall(next(self._numbers), call, now)
+                calls[place] = PendingCall(next(self._numbers), call, now, self._attempts)
             except FrameError as error:
                 answers[place] = (ERROR, error)
         if calls:
@@ -152,7 +153,8 @@ class NodeConnection:
         call = pending.outgoing.call
         kind = Unavailable if call.is_read_only else OutcomeUnknown
         remedy = "a callback on the connection's thread must not block"
-        return ERROR, kind(f"{call.name}: no answer came in time", subject=self.path, remedy=remedy)
+        error = kind(f"{call.name}: no answer came in time", subject=self.path, remedy=remedy)
+        return ERROR, pending.for_all_attempts(error)
 
     # ---- Calls that do not wait
 
@@ -161,16 +163,18 @@ class NodeConnection:
 
         `on_answer` gets the answer. It must refer to this connection if nothing else keeps that from being collected.
         """
-        self.check_room(1)
         number = next(self._numbers)
-        pending = PendingCall(number, outgoing, time.monotonic(), on_answer)
+        pending = PendingCall(number, outgoing, time.monotonic(), self._attempts, on_answer)
         try:
+            self.check_room(1)
             if not outgoing.call.is_stream:
                 pending.unanswered = self._submitted
                 self._submitted.add(number)
             self._shared.put(pending)
-        except BaseException:
+        except BaseException as error:
             self._submitted.discard(number)
+            if pending.is_repeated and isinstance(error, Unavailable):
+                raise pending.for_all_attempts(error) from error
             raise
         return number
 

@@ -67,7 +67,9 @@ class NodeSocket:
         Otherwise a `Conversation` must go on with the call on this socket. Doing without one saves a process that
         makes one call at a time much of its work.
         """
-        if self.minor != MINOR or self._unwritten or self._unread or self._reader.is_unfinished:
+        if self.minor != MINOR and (self.minor != MINOR_0_5 or pending.outgoing.call.shortcut is None):
+            return False  # The message may need another form for this release.
+        if pending.is_repeated or self._unwritten or self._unread or self._reader.is_unfinished:
             return False
         frame = frame_of_one(pending.packed)
         count = self.socket.send(frame)

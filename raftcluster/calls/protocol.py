@@ -10,11 +10,17 @@ share a frame.
              [number, "cancel", None, None]             end a stream
              [1, "hello", minor, None]                  the client's release, for nodes since 0.5; it has no answer
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
+             [number, BEGUN, index]                     this call and all later ones begin after this index of the log
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
              [0, ERROR, {..., "facts": {...}}]          a refusal; one for too many connections has the facts
 
 A node since 0.5 takes frames of `limits.REQUEST_FRAME_BYTES`. Its answers to a worker have at most
 `limits.WORKER_FRAME_BYTES`, or `limits.FRAME_BYTES` after a "hello".
+
+Since 0.6 a node sends BEGUN to a client whose "hello" is as new, before it executes a call that has a request id. It
+does so for the first such call on a connection, and then at most once a second. A worker that repeats a call appends
+the index of its first attempt to the request id, in 8 bytes. If the cluster has forgotten results since that index, and
+has none for the id, the command is not executed, and its outcome is unknown.
 
 A text with surrogates, such as an 8-bit address, is no valid msgpack. Arguments that have one are sent as the bytes of
 `codec.pack_with_surrogates`. A client that has done so may get values in that form, with WRAPPED added to their kind.
@@ -34,6 +40,7 @@ from raftcluster import codec, errors
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
+from raftcluster.internal.request_ids import ID_BYTES
 
 WORKER_MESSAGES: Final = 1_024
 """A worker's frame may have this many messages."""
@@ -41,7 +48,10 @@ WORKER_MESSAGES: Final = 1_024
 
 VERSION: Final = 2
 LENGTH_BYTES: Final = 4
-VALUE, ERROR, ITEM, END = range(4)
+VALUE, ERROR, ITEM, END, BEGUN = range(5)
+INDEX_BYTES: Final = 8
+MINOR_0_6: Final = 5
+"""Since this release a repeated call tells the index at which its first attempt began."""
 WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
@@ -192,6 +202,18 @@ def request(message: Value) -> CallRequest:
     raise FrameError("a malformed message", subject="frame")
 
 
+def repeated_id(ident: bytes, first_index: int) -> bytes:
+    """Return the request id as the repetition of a call sends it."""
+    return ident + first_index.to_bytes(INDEX_BYTES, "big")
+
+
+def split_id(sent: bytes | None) -> tuple[bytes | None, int | None]:
+    """Return the request id of a message, and the index of the call's first attempt if it is a repetition."""
+    if sent is None or len(sent) != ID_BYTES + INDEX_BYTES:
+        return sent, None
+    return sent[:ID_BYTES], int.from_bytes(sent[ID_BYTES:], "big")
+
+
 def answer(message: Value) -> tuple[int, int, Value]:
     """Return the number, kind and value of a node's message. Raises `FrameError`."""
     if type(message) is list and len(message) == 3:
@@ -200,6 +222,8 @@ def answer(message: Value) -> tuple[int, int, Value]:
             return number, kind, value
         if type(number) is int and type(kind) is int and VALUE <= kind - WRAPPED <= END and type(value) is bytes:
             return number, kind - WRAPPED, codec.unpack_with_surrogates(value)
+        if type(number) is int and number > 0 and kind == BEGUN and type(value) is int and value >= 0:
+            return number, BEGUN, value
     raise FrameError("a malformed message", subject="frame")
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from raftcluster.codec import Value
 from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import KIND, VALUE, Result, error_of, rejection
-from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Unavailable
+from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.host import Completion, Errors
 
 log = logging.getLogger("raftcluster.node")
@@ -156,9 +156,9 @@ class Calls:
         self.submission: Submission | None = submission
         """This becomes None with the answer. The timer wheel then still holds this object, but none of the callers."""
         self.is_unresolved = is_unresolved
-        """This is true if an earlier call with this id timed out while a copy of it was under way.
+        """This is true if an earlier attempt with this id has an unknown outcome.
 
-        That copy may have been applied, so these callers must never be told that their command was not.
+        That attempt may have been applied, so these callers must never be told that their command was not.
         """
 
     def answer(self, results: list[Result] | None, error: RaftclusterError | None) -> None:
@@ -169,7 +169,7 @@ class Calls:
             return
         if results is None:
             assert error is not None
-            if self.is_unresolved and isinstance(error, Unavailable):
+            if self.is_unresolved and isinstance(error, Unavailable | Refusal):
                 error = OutcomeUnknown(error.message, subject=error.subject, remedy=SAME_ID)
             submission.fail(error)
         elif len(results) != len(submission.commands):

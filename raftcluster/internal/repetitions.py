@@ -21,6 +21,6 @@ class _KeepsResults(Protocol):
 
 
 def is_repetition(host: Host, ident: bytes | None = None) -> bool:
-    """Return True if the node keeps a result for the request id, which by default is that of the next command."""
+    """Return True if the node has an answer for the request id, which by default is that of the next command."""
     ident = ident or upcoming_id()
     return ident is not None and isinstance(host, _KeepsResults) and host.has_result(ident)

@@ -26,6 +26,7 @@ from raftcluster.internal.host import ID_BYTES as ID_BYTES
 from raftcluster.internal.quiet_log import QuietLog
 
 F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
 
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.once"))
 
@@ -70,6 +71,8 @@ class _Ids:
 
 
 _ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
+first_attempt_index: Final[ContextVar[int | None]] = ContextVar("raftcluster.first_attempt_index", default=None)
+"""While a node executes the repetition of a worker's call, this is the index of the log at which the call began."""
 
 
 @contextmanager
@@ -90,7 +93,7 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
     block, and a process that is forked in it, are outside of it.
 
     The cluster keeps the results of its last 65,536 commands, up to 64 MiB in all. A command that is repeated later
-    than that can be applied again.
+    than that can be applied again, unless the same `Node` or `Worker` has seen it end in `OutcomeUnknown`.
 
     Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
 
@@ -113,6 +116,15 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
 def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
     """Derive the ids of a block from the one id of the call `name`. The first command gets that id itself."""
     return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
+
+
+def run_repetition(first_index: int | None, work: Callable[[], T]) -> T:
+    """Return the result of `work`, whose commands may have been applied after `first_index`, unless that is None."""
+    if first_index is None:
+        return work()
+    context = copy_context()
+    context.run(first_attempt_index.set, first_index)
+    return context.run(work)
 
 
 def _derive(first: bytes, name: str, number: int) -> bytes:

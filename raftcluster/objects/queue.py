@@ -255,7 +255,8 @@ class Queue(Replicated, Generic[V]):
         Raises:
             Rejected: A command or read has asked to wait without an end, and no item is ready.
             Unavailable: There is no quorum at the end of the wait, or the handle's node or worker was closed.
-            OutcomeUnknown: An item may have been taken at the end of the wait. It comes back after `lifetime`.
+            OutcomeUnknown: An item may have been taken, and the wait has ended or the cluster has forgotten the result.
+                The item comes back after `lifetime`.
         """
 
         def attempt(is_repeated: bool) -> Delivery[V] | None:

@@ -41,6 +41,7 @@ from raftcluster.calls.protocol import (
     CallRequest,
     describe,
     plain,
+    split_id,
 )
 from raftcluster.calls.releases import MINOR
 from raftcluster.calls.socket_path import lasting_path
@@ -58,7 +59,7 @@ from raftcluster.errors import (
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
-from raftcluster.internal.request_ids import check_request_id, ids_within
+from raftcluster.internal.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.internal.waiting.aio import (
@@ -391,7 +392,8 @@ class CallServer:
             answer = _Answer(VALUE, value) if error is None else _Answer(ERROR, describe(error))
             self._post(connection, message.number, answer)
 
-        self._run(message.method, lambda: work()(on_result, id=message.id))
+        ident, first_index = split_id(message.id)
+        self._run(message.method, lambda: run_repetition(first_index, lambda: work()(on_result, id=ident)))
 
     def _submit(
         self, connection: ClientConnection, message: CallRequest, work: Callable[..., Value], key: CacheKey | None
@@ -405,10 +407,14 @@ class CallServer:
         def execute(waited: float) -> None:
             shortened = {"deadline": deadline - waited} if waited and deadline and carries_deadline else {}
             try:
-                if message.id is not None:
-                    check_request_id(message.id)
-                with ids_within(message.id, "socket"):
-                    answer = _Answer(VALUE, self._run(message.method, lambda: plain(work(**shortened))), queue, key)
+                ident, first_index = split_id(message.id)
+                if ident is not None:
+                    check_request_id(ident)
+                with ids_within(ident, "socket"):
+                    value = self._run(
+                        message.method, lambda: run_repetition(first_index, lambda: plain(work(**shortened)))
+                    )
+                answer = _Answer(VALUE, value, queue, key)
             except RaftclusterError as error:
                 answer = _Answer(ERROR, describe(error), queue)
             self._post(connection, message.number, answer)
@@ -520,7 +526,7 @@ class CallServer:
 
     async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._traffic = Traffic(self._advance_queues)
+        self._traffic = Traffic(self._advance_queues, getattr(self._node, "_applied_index", lambda: 0))
         self._mailbox = Mailbox(loop, self._on_answer, self._traffic.run_steps)
         self._queues = _Queues(
             calls=CallQueue(self.threads, "calls"),

@@ -14,17 +14,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
 from raftcluster.calls import control_protocol_0_1
 from raftcluster.calls.protocol import (
+    BEGUN,
     CANCEL,
     END,
     ERROR,
     HELLO,
     ITEM,
+    MINOR_0_6,
     MORE,
     VALUE,
     CallRequest,
@@ -47,6 +50,8 @@ READ_BYTES: Final = 32 * limits.KIB
 """This much is read from one connection before the others get their turn. A longer frame counts as large."""
 ARRIVING_BYTES: Final = 128 * limits.MIB
 """The large frames that are being read may together have this size. Further ones wait in their sockets."""
+BEGUN_SECONDS: Final = 1.0
+"""A worker that sends changes is told the node's index at this interval, which spares most calls a second write."""
 
 log = logging.getLogger("raftcluster.workers")
 
@@ -68,9 +73,15 @@ class Server(Protocol):
 class Traffic:
     """What the connections of one socket share. Only the loop's thread may use it."""
 
-    def __init__(self, on_drained: Callable[[], None]) -> None:
-        """`on_drained` is called when a client that had fallen behind has taken all its answers, or has gone."""
+    def __init__(self, on_drained: Callable[[], None], applied_index: Callable[[], int]) -> None:
+        """Take two functions of the server.
+
+        Args:
+            on_drained: It is called when a client that had fallen behind has taken all its answers, or has gone.
+            applied_index: It returns the last index of the log that the node has applied, without waiting.
+        """
         self.on_drained = on_drained
+        self.applied_index = applied_index
         self.loop = asyncio.get_running_loop()
         self.buffer = memoryview(bytearray(READ_BYTES))
         self._steps: list[Callable[[], None]] = []
@@ -146,6 +157,8 @@ class ClientConnection:
         self._is_greeted = False
         self._since = time.monotonic()
         """The time at which the connection or the current frame began, or the client stopped reading."""
+        self._tell_index_at = math.inf
+        """From this time on, the next call with a request id gets BEGUN. Only a client since 0.6 understands that."""
         self._is_0_1 = False
         """The client is of the earliest build of 0.1: see `control_protocol_0_1`."""
         self._unread = 0
@@ -277,11 +290,20 @@ class ClientConnection:
                 on_read(count if message.method == MORE and type(count) is int and count > 0 else 0)
         elif message.method == HELLO and type(message.arguments) is int:  # An extension's call may have that name.
             self._answer_bytes = max(self._answer_bytes, limits.FRAME_BYTES)
+            if message.arguments >= MINOR_0_6:
+                self._tell_index_at = self._since
         elif message.number in self._pending:
             raise FrameError("a number is used twice", subject="frame")
         else:
             self._pending.add(message.number)
+            if message.id is not None and self._since >= self._tell_index_at:
+                self._tell_index(message.number)
             self._server.asked(self, message)
+
+    def _tell_index(self, number: int) -> None:
+        """Send BEGUN at once, so that the worker has it even if this process dies while it executes the call."""
+        self._tell_index_at = self._since + BEGUN_SECONDS
+        self._write(frame_of_one(packed_answer(number, BEGUN, self._traffic.applied_index())))
 
     def _pause(self, pause: bool) -> None:
         if pause == self._is_paused:

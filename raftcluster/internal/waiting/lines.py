@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.errors import OutcomeUnknown, Refusal, Unavailable
 from raftcluster.internal import forks, limits
 from raftcluster.internal.request_ids import RepeatedIds
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle
@@ -105,7 +105,7 @@ class Lines:
 
         Raises:
             Unavailable: The last attempt has raised this, or the node or worker was closed.
-            OutcomeUnknown: The outcome of an attempt was still unknown at the end.
+            OutcomeUnknown: The outcome of an attempt was still unknown at the end, or can no longer be learned.
         """
 
         async def blocking_look() -> Outlook:
@@ -188,10 +188,17 @@ class Lines:
                 except NotRepeatable:
                     raise
                 except OutcomeUnknown as error:
+                    if error.subject == "request":  # The first attempt is older than the kept results, and stays so.
+                        raise
                     unknown = error
                 except Unavailable:
                     if unknown is None:
                         raise
+                except Refusal as error:
+                    if unknown is None:
+                        raise
+                    # The node takes no further attempt, but the first one may have been applied.
+                    raise OutcomeUnknown(error.message, subject=error.subject, remedy=error.remedy) from error
                 if time.monotonic() >= end or self._is_closed:
                     raise unknown
                 await waiter.wake.sleep(RETRY_SECONDS)

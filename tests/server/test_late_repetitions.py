@@ -1,0 +1,230 @@
+"""A worker's repetition applies no change twice, even if the cluster has forgotten the result of the first attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import pytest
+
+from raftcluster import OutcomeUnknown, Unavailable, Worker, WorkerServer, once
+from raftcluster.consensus.ports import Bounds
+from raftcluster.errors import Removed, StorageFailed
+from raftcluster.internal.waiting.lines import Lines, Outlook
+from raftcluster.objects import Counter, Queue
+from raftcluster.server import client_connection
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+KEPT_RESULTS = 32
+PATIENT = 60.0
+
+
+class Visits(Counter, name="visits"): ...
+
+
+class Filler(Counter, name="filler"): ...
+
+
+class Jobs(Queue[str], name="jobs"): ...
+
+
+class Host:
+    """A node that keeps few results, with a worker socket that can lose answers or calls."""
+
+    def __init__(self, cluster, path):
+        self.cluster = cluster
+        self.path = path
+        self.worker = Worker(path, patience=PATIENT)
+        self.serve()
+
+    @property
+    def node(self):
+        return self.cluster[0]
+
+    def serve(self):
+        self.server = WorkerServer(self.node, self.path)
+        self.server.start()
+
+    def lose_answers(self):
+        """Have the node execute changes, but answer none of them."""
+        self.server._propose = self._unanswered(self.server._propose)
+        self.server._submit = self._unanswered(self.server._submit)
+
+    def _unanswered(self, execute):
+        lost = set()
+        post = self.server._post
+        self.server._post = lambda to, number, answer: (to, number) in lost or post(to, number, answer)
+
+        def losing(connection, message, *more):
+            if message.id is not None:
+                lost.add((connection, message.number))
+            execute(connection, message, *more)
+
+        return losing
+
+    def forget_results(self):
+        for _ in range(2 * KEPT_RESULTS):
+            Filler(self.node).add()
+
+    def restart(self, *, forgets):
+        """Restart the node. If it `forgets`, all earlier results are gone before the worker gets through again."""
+        self.server.close()
+        self.cluster.stop(0)
+        self.cluster.start(0)
+        if forgets:
+            self.forget_results()
+        self.serve()
+
+
+@pytest.fixture
+def host(tmp_path):
+    with Cluster(1, Visits, Filler, Jobs, mail=False, replay=False, bounds=Bounds(ring=KEPT_RESULTS)) as cluster:
+        host = Host(cluster, tmp_path / "workers.sock")
+        host.forget_results()
+        yield host
+        host.worker.close()
+        host.server.close()
+
+
+@pytest.fixture
+def threads():
+    pool = ThreadPoolExecutor(1)
+    yield pool
+    pool.shutdown(wait=False)
+
+
+def add_by_submit(visits):
+    outcome = Future()
+    visits.add.submit(lambda value, error: outcome.set_exception(error) if error else outcome.set_result(value))
+    return outcome.result(PATIENT)
+
+
+def add_by_batch(visits):
+    batch = visits.add.batch()
+    batch.add()
+    (value,) = batch.call()
+    return value
+
+
+WAYS = {
+    "call": lambda visits: visits.add(),
+    "asyncio": lambda visits: asyncio.run(visits.aadd()),
+    "submit": add_by_submit,
+    "batch": add_by_batch,
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_command_whose_result_is_forgotten_is_not_applied_again(host, threads, way):
+    host.lose_answers()
+    call = threads.submit(WAYS[way], Visits(host.worker, deadline=PATIENT))
+    eventually(lambda: Visits(host.node).get() == 1)
+    host.restart(forgets=True)
+    with pytest.raises(OutcomeUnknown, match="older than the results"):
+        call.result(PATIENT)
+    assert Visits(host.node).get() == 1
+
+
+def test_a_command_whose_result_is_kept_gets_it(host, threads):
+    host.lose_answers()
+    call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
+    eventually(lambda: Visits(host.node).get() == 1)
+    host.restart(forgets=False)
+    assert call.result(PATIENT) == 1
+    assert Visits(host.node).get() == 1
+
+
+def test_a_command_that_was_never_applied_is_applied_however_old_the_socket_is(host, threads, monkeypatch):
+    monkeypatch.setattr(client_connection, "BEGUN_SECONDS", 0.0)
+    visits = Visits(host.worker, deadline=PATIENT)
+    visits.add()
+    host.forget_results()
+    dropped = []
+    host.server._propose = lambda *call: dropped.append(call)
+    call = threads.submit(visits.add)
+    eventually(lambda: dropped)
+    host.restart(forgets=False)
+    assert call.result(PATIENT) == 2
+
+
+def test_a_late_repetition_does_not_undo_a_later_setting(host, threads):
+    host.lose_answers()
+    call = threads.submit(host.worker.config.set, "a", "first", deadline=PATIENT)
+    eventually(lambda: host.node.config.get("a") == "first")
+    host.node.config.set("a", "second")
+    host.restart(forgets=True)
+    with pytest.raises(OutcomeUnknown, match="older than the results"):
+        call.result(PATIENT)
+    assert host.node.config.get("a") == "second"
+
+
+def test_a_new_call_with_the_id_of_an_unknown_outcome_is_a_repetition(host):
+    request = os.urandom(16)
+    Filler(host.worker).add()
+    host.lose_answers()
+    with pytest.raises(OutcomeUnknown), once(request):
+        Visits(host.worker, deadline=1.0).add()
+    eventually(lambda: Visits(host.node).get() == 1)
+    host.restart(forgets=True)
+    with pytest.raises(OutcomeUnknown, match="older than the results"), once(request):
+        Visits(host.worker).add()
+    assert Visits(host.node).get() == 1
+
+
+def test_a_wait_for_a_queue_takes_no_second_item(host, threads):
+    for job in ("first", "second"):
+        Jobs(host.node).put(job)
+    host.lose_answers()
+    applied = host.node._change_count("jobs")
+    call = threads.submit(Jobs(host.worker, deadline=1.0).get, wait=None, lifetime=3_600.0)
+    eventually(lambda: host.node._change_count("jobs") != applied)
+    eventually(lambda: host.worker.connection()._attempts.unresolved, what="the first attempt has timed out")
+    host.restart(forgets=True)
+    with pytest.raises(OutcomeUnknown, match="older than the results"):
+        call.result(PATIENT)
+    assert Jobs(host.node).take().item == "second"
+
+
+def test_a_repetition_reaches_a_node_of_0_5_in_the_released_form(host, threads, monkeypatch):
+    host.lose_answers()
+    call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
+    eventually(lambda: Visits(host.node).get() == 1)
+    monkeypatch.setattr("raftcluster.server.call_server.MINOR", 4)
+    monkeypatch.setattr("raftcluster.server.call_server.split_id", lambda sent: (sent, None))
+    host.restart(forgets=False)
+    assert call.result(PATIENT) == 1
+
+
+def test_a_worker_of_0_5_is_told_no_index(host, monkeypatch):
+    monkeypatch.setattr("raftcluster.calls.node_socket.MINOR", 4)
+    assert Visits(host.worker).add() == 1
+    assert host.worker.connection()._attempts.index == 0
+
+
+@pytest.mark.parametrize("refusal", [Removed, StorageFailed, Unavailable])
+def test_the_refusal_of_a_repetition_says_nothing_about_the_first_attempt(host, threads, refusal):
+    def refuse(*_):
+        raise refusal("the node has stopped")
+
+    host.lose_answers()
+    call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
+    eventually(lambda: Visits(host.node).get() == 1)
+    host.server._propose = refuse
+    for connection in list(host.server._connections):
+        host.server._loop.call_soon_threadsafe(connection.close)
+    with pytest.raises(OutcomeUnknown, match="the node has stopped"):
+        call.result(PATIENT)
+    with pytest.raises(refusal):
+        Visits(host.worker).add()
+
+
+def test_a_waiter_whose_repetition_is_refused_does_not_know_the_outcome():
+    def attempt(is_repeated):
+        raise Removed("the node was removed") if is_repeated else OutcomeUnknown("no result came in time")
+
+    with pytest.raises(OutcomeUnknown, match="the node was removed"):
+        Lines().wait("line", PATIENT, lambda: Outlook(free=1), attempt)
