@@ -344,6 +344,20 @@ def schema() -> None:
 
 
 @config.command()
+@click.argument("prefix")
+def unregister(prefix: str) -> None:
+    """Let an earlier release of the program register its settings.
+
+    The cluster keeps the newest type that a program has registered for PREFIX. Run this when all hosts have gone back
+    to an earlier release, and then restart the program on one host. No value changes.
+    """
+    version = control().config.unregister(prefix)
+    output.result(
+        {"prefix": prefix, "version": version}, f"the next program that starts registers its type for {prefix}"
+    )
+
+
+@config.command()
 @prefix_argument
 def keys(prefix: str) -> None:
     """List the keys that begin with PREFIX. Keys below local/ exist only on this node."""

@@ -68,7 +68,9 @@ RELEASES: Final = (
         },
     ),
     Additions("0.5", minor=4, calls=["has_result"], arguments={"config.problem": ["applied"]}),
-    Additions("0.6", minor=5, calls=["greylist.count_undecided", "maillog.count_dropped"], arguments={}),
+    Additions(
+        "0.6", minor=5, calls=["config.unregister", "greylist.count_undecided", "maillog.count_dropped"], arguments={}
+    ),
 )
 MINOR: Final = RELEASES[-1].minor
 

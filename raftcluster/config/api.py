@@ -34,7 +34,7 @@ from raftcluster.config.machine import (
     read_schemas,
 )
 from raftcluster.config.reconciler import Apply, ConfigReconciler, read_changed, report
-from raftcluster.config.registration import register_schema
+from raftcluster.config.registration import register_schema, unregister_schema, version_of
 from raftcluster.config.rules import (
     KINDS,
     NODES,
@@ -51,7 +51,7 @@ from raftcluster.config.rules import (
     pack_value,
     weigh,
 )
-from raftcluster.config.typed_settings import TypedSettings, check_schemas, read_values
+from raftcluster.config.typed_settings import TypedSettings, check_required, check_schemas, read_values
 from raftcluster.config.uploads import upload_large
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
@@ -162,6 +162,7 @@ class Config:
 
         Raises:
             RevisionMismatch: The key is not at `expect_revision`.
+            InvalidValue: A registered type has no default for the key, or does not accept the remaining values.
             Rejected: The key is not set.
         """
         key = key if node is None else override(node, key)
@@ -210,6 +211,7 @@ class Config:
             try:
                 compared = self._compared(conditions)
                 check_schemas(self._host, wanted)
+                check_required(self._host, wanted, self._is_member, max(end - time.monotonic(), 0.001))
                 self._typed.check(
                     wanted, partial(read_values, self._host), partial(self._read_overrides, end), self._is_member
                 )
@@ -271,7 +273,7 @@ class Config:
             model: A msgspec struct or a pydantic model.
             version: It must rise when a field is added, is dropped, or accepts other values. The highest version is
                 in force, so that nodes can be upgraded one by one. A dropped field that is set keeps its value for the
-                processes that still have it.
+                processes that still have it. To go back to a lower version, see `unregister`.
             deadline: The longest wait in seconds.
 
         Returns:
@@ -287,6 +289,27 @@ class Config:
             raise by_code(error, KINDS) from error
 
     aregister = twin(register)
+
+    def unregister(self, prefix: str, *, deadline: float = 10.0) -> int:
+        """Let the next `register` for a prefix take effect, even with a lower version than the one in force.
+
+        Call this when all hosts have gone back to an earlier release of your program. The values stay. Until the next
+        `register`, the present type goes on checking new values, and `schemas` lists it with the version 0.
+
+        Args:
+            prefix: The prefix for which the type was registered.
+            deadline: The longest wait in seconds.
+
+        Returns:
+            The version that was in force, or 0 if the type was unregistered already.
+
+        Raises:
+            Rejected: No type was ever registered for `prefix`, or another process has just changed its type.
+        """
+        check_deadline(deadline)
+        return unregister_schema(self._host, prefix, deadline)
+
+    aunregister = twin(unregister)
 
     def load(self, prefix: str, *, node: str | None = None, consistency: Consistency = "local") -> Any:
         """Return the values below `prefix` as an instance of the type that was registered for it.
@@ -304,7 +327,8 @@ class Config:
 
     def schemas(self, *, consistency: Consistency = "local") -> list[Schema]:
         """Return the schemas of all registered types, in the order of their prefixes."""
-        return self._host.query(NAME, lambda tables, _: read_schemas(tables), consistency=consistency)
+        stored = self._host.query(NAME, lambda tables, _: read_schemas(tables), consistency=consistency)
+        return [each._replace(version=version_of(each)) for each in stored]
 
     aschemas = twin(schemas)
 

@@ -145,6 +145,7 @@ class RemoteConfig(ApiPart):
     )
     verify, averify = CALLS.call("config.verify", Config.verify, returns=Returns[ProofDict], right="change")
     schemas, aschemas = CALLS.call("config.schemas", Config.schemas, returns=Returns[list[SchemaDict]], right="change")
+    unregister, aunregister = CALLS.call("config.unregister", Config.unregister, right="change")
     reports, areports = CALLS.call(
         "config.reports", Config.reports, returns=Returns[list[ApplyReportDict]], right="read"
     )

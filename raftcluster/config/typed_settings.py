@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import logging
+import re
 import sys
 import types
 import typing
@@ -30,6 +31,10 @@ _DESCRIBED: Final = (
     *(list, tuple, dict, set, frozenset, Set, Sequence, Mapping, ..., typing.Union, types.UnionType),
 )
 """A schema says all that there is to say about these parts of an annotation."""
+
+_KEYS_TITLE: Final = "a dict whose keys match "
+"""A field has this title, followed by a pattern. The nodes of all releases store a title, and `apply` ignores it."""
+_INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
 """Does what `read_values` does at the node."""
@@ -178,6 +183,44 @@ def check_schemas(host: Host, changes: Sequence[Sequence[Value]]) -> None:
     for change, schema in zip(changes, host.query(NAME, read), strict=True):
         if schema is not None and change[0] == "set":
             check_setting(schema.document, schema.prefix, shared_key(str(change[1])), change[2], validation)
+            _check_keys(schema, shared_key(str(change[1])), change[2])
+
+
+def _check_keys(schema: Schema, key: str, value: Value) -> None:
+    title = str(schema.document["properties"][_place_of(key).name].get("title"))
+    if title.startswith(_KEYS_TITLE) and isinstance(value, dict):
+        for name in value:
+            if not re.fullmatch(title.removeprefix(_KEYS_TITLE), name):
+                raise InvalidValue(f"{key} takes {title}, not the key {name!a:.60}", subject=key)
+
+
+def check_required(
+    host: Host, changes: Sequence[Sequence[Value]], is_member: Callable[[str], bool], deadline: float
+) -> None:
+    """Raise `InvalidValue` if `changes` take the value of a field without a default from the cluster or a member."""
+    deleted = [str(change[1]) for change in changes if change[0] == "delete"]
+    given = {change[1] for change in changes if change[0] == "set"}
+
+    def read(tables: ReadTables, now: int) -> list[str]:
+        needed = []
+        for key in deleted:
+            schema = read_schema(tables, key)
+            is_required = schema is not None and _place_of(key).name in schema.document.get("required", ())
+            if is_required and read_entry(tables, key) is not None:
+                shared = shared_key(key)
+                if shared == key or not (shared in given or read_entry(tables, shared)):
+                    needed.append(key)
+        return needed
+
+    if deleted and host.query(NAME, read):
+        for key in host.query(NAME, read, consistency="linearizable", deadline=deadline):
+            node = _place_of(key).node
+            if node == _CLUSTER or is_member(node):
+                raise InvalidValue(
+                    f"{key} cannot be deleted, because the field has no default",
+                    subject=key,
+                    remedy=f"give {shared_key(key)} another value instead",
+                )
 
 
 def read_values(host: Host, /, prefix: str, node: str | None, consistency: Consistency) -> dict[str, Value]:
@@ -216,17 +259,59 @@ def document_of(model: type) -> dict[str, Value]:
             f"{model!r:.80} has no schema: {' '.join(str(error).split())[:300]}", subject="schema"
         ) from error
     whole = _resolve(schema, schema.get("$defs", {}), ())
-    kept = {name: whole[name] for name in ("title", "description") if name in whole}
-    return dict(to_supported({**kept, "properties": whole.get("properties", {})}))
+    kept = {name: whole[name] for name in ("title", "description", "required") if whole.get(name)}
+    fields = whole.get("properties", {})
+    for name, annotation in _annotations(model).items():
+        if name in fields and (keyed := _keyed_dict(annotation)):
+            fields[name]["title"] = _KEYS_TITLE + keyed.key_pattern
+    return dict(to_supported({**kept, "properties": fields}))
+
+
+class _KeyedDict(NamedTuple):
+    """A dict whose keys are integers or choices. The libraries' schemas allow any text for those."""
+
+    key_pattern: str
+    values: Any
+    """The annotation of its values."""
+
+
+def _keyed_dict(annotation: Any) -> _KeyedDict | None:
+    """Return what is known about the annotation if it is such a dict, which may be optional."""
+    kind = typing.get_origin(annotation)
+    arguments = [each for each in typing.get_args(annotation) if each is not types.NoneType]
+    if kind is typing.Annotated or (kind in (typing.Union, types.UnionType) and len(arguments) == 1):
+        return _keyed_dict(arguments[0])
+    if kind not in (dict, Mapping) or len(arguments) != 2:
+        return None
+    keys, values = arguments
+    if keys is int:
+        return _KeyedDict(_INTEGER_PATTERN, values)
+    if isinstance(keys, enum.EnumType):
+        choices = [each.value for each in keys.__members__.values()]
+    elif typing.get_origin(keys) is typing.Literal:
+        choices = list(typing.get_args(keys))
+    else:
+        return None
+    if not all(type(choice) is str for choice in choices):
+        return None
+    return _KeyedDict("|".join(map(re.escape, choices)), values)
+
+
+def _annotations(model: Any) -> dict[str, Any]:
+    """Return the annotations of the fields by the names that they have in the configuration."""
+    if _inherits(model, "pydantic", "BaseModel"):
+        return {field.alias or name: field.annotation for name, field in model.model_fields.items()}
+    return {field.encode_name: field.type for field in sys.modules["msgspec"].structs.fields(model)}
 
 
 def parsed_fields(model: Any) -> list[str]:
     """Return the fields that have a type such as `date`, of which a schema knows only that it is a text."""
-    if _inherits(model, "pydantic", "BaseModel"):
-        annotations = {name: field.annotation for name, field in model.model_fields.items()}
-    else:
-        annotations = {field.name: field.type for field in sys.modules["msgspec"].structs.fields(model)}
-    return [name for name, annotation in annotations.items() if _is_parsed(annotation)]
+    found = []
+    for name, annotation in _annotations(model).items():
+        keyed = _keyed_dict(annotation)
+        if _is_parsed(keyed.values if keyed else annotation):
+            found.append(name)
+    return found
 
 
 def _is_parsed(annotation: Any) -> bool:
@@ -237,7 +322,9 @@ def _is_parsed(annotation: Any) -> bool:
     if kind is typing.Literal or isinstance(kind, enum.EnumType) or _inherits(kind, "pydantic", "SecretStr"):
         return False
     if _inherits(kind, "pydantic", "BaseModel") or _inherits(kind, "msgspec", "Struct"):
-        return bool(parsed_fields(kind))
+        return any(map(_is_parsed, _annotations(kind).values()))
+    if kind in (dict, Mapping) and arguments and arguments[0] not in (str, Any):  # All keys are stored as texts.
+        return True
     return kind not in _DESCRIBED or any(map(_is_parsed, arguments))
 
 
@@ -245,14 +332,16 @@ def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
     """A `model` with these values by name, and its defaults. Raises `InvalidValue` with the model's own message."""
     if (names := _only_names(model)) is not None:  # The other values belong to another version of the type.
         values = {name: value for name, value in values.items() if name in names}
+    invalid: type[Exception] = ValueError  # This is the base of pydantic's error, but only lately of msgspec's.
     try:
         if _inherits(model, "msgspec", "Struct"):
             import msgspec
 
-            return msgspec.convert(dict(values), model)
+            invalid = msgspec.ValidationError
+            return msgspec.convert(dict(values), model, str_keys=True)
         # The schema has checked the kinds. A strict model would take no list for a set, and no text for a secret.
         return model.model_validate(dict(values), strict=False)
-    except ValueError as error:  # the base of both libraries' ValidationError
+    except (ValueError, invalid) as error:
         problem = " ".join(_describe(error).split())[:500]
     raise InvalidValue(f"{prefix}: {problem}", subject=prefix)
 

@@ -13,9 +13,11 @@ from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
+from raftcluster.config.machine import Schema
 from raftcluster.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
+from raftcluster.config.registration import is_covered_by, version_of
 from raftcluster.config.remote import CHANGED, RemoteConfig
-from raftcluster.config.rules import NODES, check_prefix
+from raftcluster.config.rules import NODES, InvalidValue, check_prefix
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
@@ -86,9 +88,18 @@ class WorkerConfig(RemoteConfig):
         self._reconciler = _PollingReconciler(self._client)
 
     def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
-        return int(
-            self._client.call("config.schema", prefix=prefix, document=document, version=version, deadline=deadline)
-        )
+        try:
+            return int(
+                self._client.call("config.schema", prefix=prefix, document=document, version=version, deadline=deadline)
+            )
+        except InvalidValue as error:
+            # A node of an earlier release takes another wording of the same type for another type.
+            if error.subject == prefix:
+                for each in self.schemas():
+                    known = Schema(each["prefix"], each["version"], each["document"])
+                    if known.prefix == prefix and is_covered_by(known, document, version):
+                        return version_of(known)
+            raise
 
 
 def _read_values(call: Callable[..., Value], prefix: str, node: str | None, consistency: Consistency) -> Value:

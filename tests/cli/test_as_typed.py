@@ -172,6 +172,16 @@ def test_a_registered_setting_is_read_by_its_type(service: Service) -> None:
     assert service.node.config.get("other/word") == "off"
 
 
+def test_an_earlier_type_takes_the_place_of_an_unregistered_one(service: Service) -> None:
+    class Footer(msgspec.Struct):
+        text: str = ""
+
+    service.node.config.register("footer", msgspec.defstruct("Empty", []), version=2)
+    assert "registers its type for footer" in run(service, "config", "unregister", "footer").stdout
+    assert service.node.config.register("footer", Footer) == 1
+    assert run(service, "config", "set", "footer/text", "bye").stderr == ""
+
+
 def test_what_one_command_prints_the_next_takes(service: Service) -> None:
     mails = [("192.0.2.7", "bounce-12@mx.example.net"), ("2001:db8::7", ""), ("198.51.100.7", "anna@other.example")]
     for client, sender in mails:

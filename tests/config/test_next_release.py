@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import enum
 import math
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal
 
+import msgspec
 import pydantic
 import pytest
 
+from raftcluster import Rejected
+from raftcluster.config import registration
+from raftcluster.config.machine import Schema
+from raftcluster.config.registration import is_covered_by
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.typed_settings import document_of
 from raftcluster.testing import Cluster
-from tests.support.settings_types import LIBRARIES, define
+from tests.support.settings_types import LIBRARIES, REQUIRED, define, worded
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 RANGE = {"low": (int, 2), "high": (int, 8)}
+Direction = enum.Enum("Direction", {"IN": "in", "OUT": "out"})
 
 
 @pytest.fixture(scope="module")
@@ -192,3 +199,140 @@ def test_the_overrides_of_a_host_that_is_no_member_can_be_deleted_in_any_order(c
         config.set(f"{prefix}/low", 21, node="retired")
     config.delete(f"{prefix}/high", node="retired")
     config.delete(f"{prefix}/low", node="retired")
+
+
+def version_in_force(cluster: Cluster, prefix: str) -> int:
+    return next(each.version for each in cluster[0].config.schemas(consistency="linearizable") if each.prefix == prefix)
+
+
+def test_a_trial_is_taken_back_and_repeated(cluster, configs, library, prefix):
+    old, new = configs
+    first = define(library, {"banner": (str, ""), "mode": (Literal["on", "off", "log"], "on")})
+    second = define(library, {"mode": (Literal["on", "off"], "on"), "limit": (int, 1)})
+    old.register(prefix, first)
+    new.register(prefix, second, version=2)
+    new.set(f"{prefix}/limit", 5)
+    assert old.register(prefix, first) == 2
+
+    assert new.unregister(prefix) == 2
+    assert new.unregister(prefix) == 0
+    assert version_in_force(cluster, prefix) == 0
+    with pytest.raises(InvalidValue, match="takes integer"):
+        cluster[1].config.set(f"{prefix}/limit", "five")
+    assert old.register(prefix, first) == 1
+    assert new.register(prefix, first) == 1
+    assert version_in_force(cluster, prefix) == 1
+    old.transact([], [("set", f"{prefix}/banner", "hello"), ("set", f"{prefix}/mode", "log")])
+    assert load(new, prefix) == first(banner="hello", mode="log")
+    with pytest.raises(InvalidValue, match="raise its version"):
+        new.register(prefix, second)
+
+    old.delete(f"{prefix}/mode")
+    assert new.register(prefix, second, version=2) == 2
+    assert old.register(prefix, first) == 2
+    assert load(new, prefix).limit == 5
+    assert new.register(prefix, second, version=10) == 10
+
+
+def test_a_value_that_bars_the_way_back_can_be_deleted(configs, library, prefix):
+    config = configs[0]
+    first = define(library, {"size": (int, 1)})
+    config.register(prefix, first)
+    config.register(prefix, define(library, {"size": (str, REQUIRED)}), version=2)
+    config.set(f"{prefix}/size", "5k")
+    operator = configs[1]
+    operator.unregister(prefix)
+    with pytest.raises(InvalidValue, match="correct or delete the value"):
+        config.register(prefix, first)
+    operator.delete(f"{prefix}/size")
+    assert config.register(prefix, first) == 1
+
+
+def test_a_prefix_without_a_type_cannot_be_unregistered(configs, prefix):
+    with pytest.raises(Rejected, match="no type is registered"):
+        configs[0].unregister(prefix)
+
+
+def test_a_field_without_a_default_keeps_a_value(cluster, library, prefix):
+    program = cluster.worker(0).config
+    operator = cluster[0].config
+    key = f"{prefix}/domain"
+    program.register(prefix, define(library, {"domain": (str, REQUIRED)}))
+    before = operator.set(key, "a.example", node="mx0")
+    operator.set(key, "c.example", node="retired")
+    operator.delete(key, node="retired")
+    with pytest.raises(InvalidValue, match="has no default"):
+        operator.delete(key, node="mx0")
+    operator.transact([], [("set", key, "b.example"), ("delete", f"nodes/mx0/{key}")])
+    with pytest.raises(InvalidValue, match="has no default"):
+        operator.delete(key)
+    with pytest.raises(InvalidValue, match="has no default"):
+        operator.rollback(before, prefix)
+    assert load(program, prefix).domain == "b.example"
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize(
+    ("keys", "stored", "loaded", "wrong"),
+    [
+        (int, "550", 550, "5xx"),
+        (int, "-9999999999999999999", -9999999999999999999, "007"),
+        (Literal["a.b", "c"], "a.b", "a.b", "a-b"),
+        (Direction, "in", Direction.IN, "in\n"),
+    ],
+)
+def test_the_keys_of_a_dict_are_checked(cluster, library, prefix, is_strict, keys, stored, loaded, wrong, caplog):
+    program = cluster.worker(0).config
+    operator = cluster[0].config
+    program.register(prefix, define(library, {"texts": (dict[keys, str], {})}, is_strict=is_strict))
+    operator.set(f"{prefix}/texts", {stored: "text"})
+    with pytest.raises(InvalidValue, match="not the key"):
+        operator.set(f"{prefix}/texts", {wrong: "text"})
+    assert load(program, prefix).texts == {loaded: "text"}
+    assert "only this process" not in caplog.text
+
+
+@pytest.mark.parametrize("annotation", [dict[float, str], list[dict[int, str]]])
+def test_keys_that_only_the_type_can_check_are_named(configs, library, prefix, annotation, caplog):
+    configs[0].register(prefix, define(library, {"texts": (annotation | None, None)}))
+    assert f"only this process can check {prefix}/texts" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"type": "object"}, {"type": "object", "additionalProperties": True}),
+        ({"type": "string", "pattern": r"^(?!^[-+.]*$)[+-]?0*\d*\.?\d*$"}, {"type": "string"}),
+        ({"prefixItems": [{"default": 0}], "minItems": 1}, {"prefixItems": [{"default": 0}], "minItems": 0}),
+        ({"anyOf": [{"minimum": 1.0}, {"minimum": 1.5}]}, {"anyOf": [{"minimum": 1.5}, {"minimum": 1}]}),
+        ({"const": "a", "enum": ["a"], "type": "string"}, {"const": "a"}),
+    ],
+)
+def test_another_wording_makes_no_other_schema(before, after):
+    assert is_covered_by(Schema("p", 1, {"properties": {"a": before}}), {"properties": {"a": after}}, 1)
+    assert is_covered_by(Schema("p", 1, {"properties": {"a": after}}), {"properties": {"a": before}}, 1)
+
+
+def test_a_worker_starts_with_another_wording_at_a_node_that_compares_literally(cluster, library, prefix, monkeypatch):
+    config = cluster.worker(0).config
+    model = define(library, {"extra": (dict[str, Any], {}), "mode": (Literal["on"], "on")})
+    config.register(prefix, model)
+    monkeypatch.setattr(registration, "is_covered_by", lambda known, document, version: known.document == document)
+    with worded(model, "full"):
+        assert config.register(prefix, model) == 1
+    with pytest.raises(InvalidValue, match="raise its version"):
+        config.register(prefix, define(library, RANGE))
+
+
+def test_the_error_of_an_earlier_msgspec_becomes_an_invalid_value(configs, prefix, monkeypatch):
+    class ValidationError(Exception):
+        """In msgspec 0.19 and 0.20 this is no `ValueError`."""
+
+    def convert(*arguments, **options):
+        raise ValidationError("low is above high")
+
+    configs[0].register(prefix, define("msgspec", RANGE))
+    monkeypatch.setattr(msgspec, "ValidationError", ValidationError)
+    monkeypatch.setattr(msgspec, "convert", convert)
+    with pytest.raises(InvalidValue, match="low is above high"):
+        configs[0].set(f"{prefix}/low", 9)

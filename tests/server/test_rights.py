@@ -27,6 +27,7 @@ RIGHTS = {
     "change workers": """config.local.get config.local.keys config.get config.effective config.entry config.keys
         config.set config.delete config.transact config.rollback config.revision_at config.log config.history has_result
         config.diff config.at config.verify config.schemas config.watch notifications.publish notifications.acknowledge
+        config.unregister
         notifications.advance notifications.seek notifications.forget greylist.lists.add greylist.lists.add_all
         greylist.lists.remove greylist.lists.show greylist.lists.test greylist.lists.changes greylist.lists.revision
         greylist.lists.files greylist.lists.part greylist.lists.put_part greylist.lists.put_file greylist.records.show
