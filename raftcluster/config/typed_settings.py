@@ -286,8 +286,8 @@ def _keyed_dict(annotation: Any) -> _KeyedDict | None:
     keys, values = arguments
     if keys is int:
         return _KeyedDict(_INTEGER_PATTERN, values)
-    if isinstance(keys, enum.EnumType):
-        choices = [each.value for each in keys.__members__.values()]
+    if isinstance(keys, type) and issubclass(keys, enum.Enum):
+        choices = [each.value for each in keys]
     elif typing.get_origin(keys) is typing.Literal:
         choices = list(typing.get_args(keys))
     else:
