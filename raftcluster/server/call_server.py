@@ -74,7 +74,7 @@ from raftcluster.server import access, admin, api, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
 from raftcluster.server.config_cache import CacheKey, ConfigCache
-from raftcluster.transport import sockets
+from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
 """A server tries its first call to its node so often, for about a minute, because the node may be catching up."""
@@ -135,6 +135,7 @@ class CallServer:
     threads = WORKER_THREADS
     """The number of threads that execute calls."""
     _can_streams_wait = True
+    _is_in_data_directory = True
 
     def __init__(
         self,
@@ -535,24 +536,39 @@ class CallServer:
             other_streams=CallQueue(self.streams, "streams"),
         )
         group = grp.getgrnam(self._group).gr_gid if isinstance(self._group, str) else self._group
-        sockets.remove_dead_socket(self.path)
-        self._listener = sockets.bind_unix(self.path)
-        try:
-            if group is not None:
-                os.chown(self.path, -1, group)
-            os.chmod(self.path, 0o600 if group is None else 0o660)
-        except OSError as error:
-            self._listener.close()
-            os.unlink(self.path)
-            if isinstance(error, PermissionError) and group is not None:
-                user = _user_name(os.geteuid())
-                text = f"cannot give {self.path} to the group {self._group}: {user} is not in it"
-                raise MissingPrivilege(text, subject=self.path, remedy=f"usermod -aG {self._group} {user}") from error
-            raise
-        self._listener.listen(BACKLOG)
+        self._file = SocketFile(
+            self._socket_path,
+            BACKLOG,
+            partial(self._set_rights, group),
+            self._supervision.jobs,
+            keeps_folder=self._is_in_data_directory,
+        )
+        self._listener = self._file.listen()
         loop.add_reader(self._listener.fileno(), self._accept)
         self._sweeper = loop.create_task(repeat(self._name, self._sweep, SWEEP_SECONDS))
+        self._file_watch = loop.create_task(repeat(self._name, self._keep_listening, SWEEP_SECONDS))
         self._loop_watch = loop.create_task(watch_loop(self._job))
+
+    def _set_rights(self, group: int | None, path: str) -> None:
+        try:
+            if group is not None:
+                os.chown(path, -1, group)
+        except PermissionError as error:
+            user = _user_name(os.geteuid())
+            text = f"cannot give {self.path} to the group {self._group}: {user} is not in it"
+            raise MissingPrivilege(text, subject=self.path, remedy=f"usermod -aG {self._group} {user}") from error
+        os.chmod(path, 0o600 if group is None else 0o660)
+
+    async def _keep_listening(self) -> None:
+        """Listen again if the socket's file is gone. This is no part of the sweep, which may wait for the node."""
+        if getattr(self._node, "closed", False):  # A node that was destroyed empties its directory.
+            return
+        if (listener := self._file.renew()) is not None:
+            self._accept()
+            self._loop.remove_reader(self._listener.fileno())
+            self._listener.close()
+            self._listener = listener
+            self._loop.add_reader(listener.fileno(), self._accept)
 
     async def _sweep(self) -> None:
         """Disconnect overdue clients, and send changed facts to the others."""
@@ -574,14 +590,14 @@ class CallServer:
 
     async def _shut(self) -> None:
         self._sweeper.cancel()
+        self._file_watch.cancel()
         self._loop_watch.cancel()
         self._job.close()
+        self._file.close()
         self._loop.remove_reader(self._listener.fileno())
         self._listener.close()
         for queue in self._queues:
             queue.close()
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self._socket_path)
         for connection in list(self._connections):
             connection.finish()
         await asyncio.sleep(0)
@@ -680,6 +696,8 @@ class WorkerServer(CallServer):
     The socket's mode is 0600, or 0660 with a `group`. The kernel tells the user id of each client, which becomes the
     author of its changes. If another user than the node's own and root names an author, the id is recorded beside it.
     """
+
+    _is_in_data_directory = False
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The listening sockets of the policy server."""
+"""The listening TCP sockets of the policy server."""
 
 from __future__ import annotations
 
@@ -8,31 +8,21 @@ import socket
 from contextlib import ExitStack
 
 from raftcluster.internal import forks
-from raftcluster.transport.sockets import remove_dead_socket
 
 
-def open_listeners(host: str, port: int | None, backlog: int) -> list[socket.socket]:
-    """Non-blocking sockets at all addresses of `host`; without a port it is a path. Raises `OSError`."""
+def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:
+    """Non-blocking sockets at all addresses of `host`. Raises `OSError`."""
     listeners = []
     with ExitStack() as opened:
-        if port is None:
-            remove_dead_socket(host)
-            listeners.append(opened.enter_context(socket.socket(socket.AF_UNIX)))
-            listeners[0].bind(host)
-            os.chmod(host, 0o666)  # access is controlled by the folder, such as Postfix's `private`
-            listeners[0].listen(backlog)
-        else:
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-            for family, *_, address in dict.fromkeys(found):
-                try:
-                    listeners.append(
-                        opened.enter_context(socket.create_server(address, family=family, backlog=backlog))
-                    )
-                except OSError as error:
-                    if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # `localhost` without IPv6
-                        raise
-                else:
-                    listeners[-1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit it.
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        for family, *_, address in dict.fromkeys(found):
+            try:
+                listeners.append(opened.enter_context(socket.create_server(address, family=family, backlog=backlog)))
+            except OSError as error:
+                if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # `localhost` without IPv6
+                    raise
+            else:
+                listeners[-1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit it.
         if not listeners:
             raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
         for each in listeners:

@@ -148,6 +148,14 @@ class PolicyPoller:
         for descriptor in self._listeners:
             self._epoll.modify(descriptor, select.EPOLLIN)
 
+    def replace_listeners(self, listener: socket.socket) -> None:
+        """Accept the clients that wait at the present listeners, and from then on those of this one."""
+        for each in self._listeners.values():
+            self._accept(each)
+        self.stop_listening()
+        self._listeners[listener.fileno()] = listener
+        self._epoll.register(listener, select.EPOLLIN)
+
     def stop_listening(self) -> None:
         """Idempotent."""
         while self._listeners:

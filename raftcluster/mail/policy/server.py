@@ -60,6 +60,7 @@ from raftcluster.mail.policy.protocol import (
     unavailable_action,
 )
 from raftcluster.transport import sockets
+from raftcluster.transport.socket_file import SocketFile
 
 POLICY_IDLE_SECONDS: Final = 600.0
 """This time-out is for clients that never end a request. Postfix keeps its connections."""
@@ -131,7 +132,9 @@ class PolicyServer:
         self.asked_at = 0.0
         """The time of the last request in seconds since the epoch, or 0 if there was none."""
         self._problems = QuietLog(log)
-        self._job = Job(Supervision.current().jobs, "checks of Postfix are not decided", lifetime=CHECK_ALARM_SECONDS)
+        self._jobs = Supervision.current().jobs
+        self._file: SocketFile | None = None
+        self._job = Job(self._jobs, "checks of Postfix are not decided", lifetime=CHECK_ALARM_SECONDS)
         self._has_seen_rcpt = False
         self._other_state = ""
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""
@@ -150,7 +153,7 @@ class PolicyServer:
         thread = SupervisedPart("raftcluster-policy").new_thread(self._serve)
         with contextlib.ExitStack() as opened:
             try:
-                listeners = [opened.enter_context(each) for each in open_listeners(*self._address, self._limit)]
+                listeners = self._open_listeners(opened)
                 self._poller = PolicyPoller(listeners, self._limit, self._on_request, self.warn, self._job)
             except OSError as error:
                 raise _refusal(error, self._listen) from error
@@ -162,6 +165,17 @@ class PolicyServer:
             opened.pop_all()
         self._thread = thread
         log.info("policy server at %s", self.address)
+
+    def _open_listeners(self, opened: contextlib.ExitStack) -> list[sockets.Socket]:
+        """Listen, and have `opened` undo that. Raises `OSError`."""
+        host, port = self._address
+        if port is not None:
+            return [opened.enter_context(each) for each in open_listeners(host, port, self._limit)]
+        # Access is controlled by the folder, such as Postfix's `private`.
+        self._file = SocketFile(host, self._limit, lambda path: os.chmod(path, 0o666), self._jobs)
+        listener = opened.enter_context(self._file.listen())
+        opened.callback(self._file.close)
+        return [listener]
 
     @property
     def address(self) -> str:
@@ -389,13 +403,14 @@ class PolicyServer:
                 else:
                     self.warn("unended", f"the client {reason}; it is disconnected")
                 self._poller.disconnect(connection)
+        if self._file is not None and (listener := self._file.renew()) is not None:
+            self._poller.replace_listeners(listener)
         self._poller.resume_accepting()
 
     def _shut(self) -> None:
+        if self._file is not None:
+            self._file.close()
         self._poller.stop_listening()
-        if self._address[1] is None:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(self._address[0])
         for connection in list(self._connections):
             if connection.is_checking:
                 connection.has_eof = True

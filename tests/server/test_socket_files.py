@@ -1,0 +1,122 @@
+"""A node whose Unix socket is gone listens again or is not OK, and leaves the sockets of other programs alone."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import stat
+from contextlib import closing
+
+import pytest
+
+import raftcluster
+from raftcluster import Client, Service, Worker
+from raftcluster.internal import jobs
+from raftcluster.node.alarms.fitness import alarmed_reason
+from raftcluster.server.access import group_socket
+from raftcluster.transport import sockets
+from raftcluster.transport.socket_file import SocketFile
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+@pytest.fixture
+def run(tmp_path):
+    (tmp_path / "run").mkdir()
+    return tmp_path / "run"
+
+
+@pytest.fixture
+def service(tmp_path, run, monkeypatch):
+    monkeypatch.setattr(jobs, "FAILING_SECONDS", 0)
+    raftcluster.init(tmp_path / "n", cluster="test", node="one", listen=f"127.0.0.1:{free_ports(1)[0]}")
+    groups = {"workers_group": os.getgid(), "read_group": os.getgid(), "change_group": os.getgid()}
+    return Service(tmp_path / "n", workers=run / "w", policy=f"unix:{run}/p", ready_seconds=60, **groups)
+
+
+def alarm(service):
+    return service.node.status()["alarms"].get("background", "")
+
+
+def listening_at(path):
+    other = socket.socket(socket.AF_UNIX)
+    other.bind(f"{path}.new")
+    other.listen()
+    os.rename(f"{path}.new", path)  # The path is never free, so the node cannot come first.
+    return other
+
+
+def ask_policy(path):
+    with socket.socket(socket.AF_UNIX) as client:
+        client.settimeout(60)
+        client.connect(str(path))
+        client.sendall(b"request=smtpd_access_policy\nprotocol_state=CONNECT\n\n")
+        return client.recv(100)
+
+
+def test_each_deleted_socket_comes_back_with_its_rights(service, tmp_path, run):
+    controls = [tmp_path / "n/control.sock", *(group_socket(tmp_path / "n", right) for right in ("read", "change"))]
+    paths = [*controls, run / "w", run / "p"]
+    with service:
+        for path in paths:
+            path.unlink()
+        eventually(lambda: all(sockets.is_listened_at(str(path)) for path in paths))
+        assert [stat.S_IMODE(path.stat().st_mode) for path in paths] == [0o600, 0o660, 0o660, 0o660, 0o666]
+        assert [Client(path).status()["name"] for path in controls] == ["one"] * 3
+        with Worker(run / "w") as worker:
+            assert worker.name == "one"
+        assert ask_policy(run / "p") == b"action=DUNNO\n\n"
+        assert alarm(service) == ""
+    assert [path for path in paths if path.exists()] == []
+
+
+def test_a_node_is_not_ok_until_the_folder_is_back(service, run):
+    with service:
+        run.rename(run.with_name("former"))
+        eventually(lambda: alarm(service).count("its folder does not exist") == 2)
+        eventually(lambda: alarmed_reason(service.node.status()))
+        run.mkdir()
+        eventually(lambda: not alarm(service))
+        with Worker(run / "w") as worker:
+            assert worker.name == "one"
+        assert ask_policy(run / "p") == b"action=DUNNO\n\n"
+
+
+def test_the_path_of_another_program_is_neither_taken_nor_deleted(service, run):
+    with service:
+        others = [listening_at(run / name) for name in "wp"]
+        inodes = [(run / name).stat().st_ino for name in "wp"]
+        eventually(lambda: alarm(service).count("another process answers there") == 2)
+    with others[0], others[1]:
+        assert [(run / name).stat().st_ino for name in "wp"] == inodes
+
+
+def test_a_socket_that_does_not_listen_is_replaced_only_at_the_second_look(run):
+    file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs())
+    with file.listen(), closing(file), socket.socket(socket.AF_UNIX) as other:
+        assert file.renew() is None
+        (run / "s").unlink()
+        other.bind(str(run / "s"))
+        assert file.renew() is None
+        with file.renew():
+            assert sockets.is_listened_at(str(run / "s"))
+
+
+def test_a_file_that_is_no_socket_stays(run):
+    file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs())
+    with file.listen(), closing(file):
+        (run / "s").unlink()
+        (run / "s").write_text("notes")
+        assert [file.renew(), file.renew()] == [None, None]
+    assert (run / "s").read_text() == "notes"
+
+
+def test_no_control_socket_is_made_in_the_directory_of_another_node(run):
+    file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs(), keeps_folder=True)
+    with file.listen(), closing(file):
+        shutil.rmtree(run)
+        run.mkdir()
+        assert file.renew() is None
+        assert list(run.iterdir()) == []

@@ -1,0 +1,125 @@
+"""The file of a listening Unix socket, which other programs may delete or replace while the node runs.
+
+A listener whose file is gone gets no error. It only gets no more clients. So its server has the file looked at every
+second, and goes on with a new listener if one was needed.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from raftcluster.errors import Refusal
+from raftcluster.internal.jobs import Job, Jobs
+from raftcluster.transport import sockets
+
+log = logging.getLogger("raftcluster.service")
+
+
+class _FileId(NamedTuple):
+    """Tells files apart. No other file gets the id of a socket or of its folder while that socket is open."""
+
+    device: int
+    inode: int
+
+
+class SocketFile:
+    """The path at which a server listens. One thread at a time may use it."""
+
+    def __init__(
+        self, path: str, backlog: int, set_rights: Callable[[str], None], jobs: Jobs, *, keeps_folder: bool = False
+    ) -> None:
+        """Nothing is created before `listen`.
+
+        Args:
+            path: The path of the socket.
+            backlog: This many clients may wait to be accepted.
+            set_rights: Gives each new file its group and mode, before any client can connect.
+            jobs: The jobs of the node. One of them fails for as long as the socket cannot be made again.
+            keeps_folder: Never listen in another folder of the same name, as that is the directory of another node.
+        """
+        self._path = path
+        self._absolute = os.path.join(os.getcwd(), path) if not os.path.isabs(path) else path
+        self._backlog = backlog
+        self._set_rights = set_rights
+        self._jobs = jobs
+        self._keeps_folder = keeps_folder
+        self._own: _FileId | None = None
+        self._last_seen: _FileId | None = None
+
+    def listen(self) -> sockets.Socket:
+        """Return the first listener, which is non-blocking. Raises `OSError`, and what `set_rights` raises."""
+        self._folder = _file_id(os.path.dirname(self._absolute))
+        listener = self._new_listener()
+        self._job = Job(self._jobs, f"the socket {self._path} is gone, and cannot be made again")
+        return listener
+
+    def renew(self) -> sockets.Socket | None:
+        """Return a listener in place of the present one if the file is gone and can be made again, or else None."""
+        try:
+            found = _file_id(self._absolute)
+        except OSError:  # The process may have given up the right to look, which says nothing about its clients.
+            return None
+        is_new = found != self._last_seen
+        self._last_seen = found
+        if found is not None and found == self._own:
+            self._job.note_success()
+            return None
+        if found is not None and is_new:  # Another program may have bound this socket, and be about to listen.
+            return None
+        try:
+            self._check_folder()
+            listener = self._new_listener()
+        except (OSError, Refusal) as error:
+            cause = getattr(error, "strerror", None) or str(error)
+            if not self._job.failures:
+                log.error("%s: %s", self._job.effect, cause)
+            self._job.note_failure(cause)
+            return None
+        log.warning("the socket %s was gone, and has been made again", self._path)
+        self._job.note_success()
+        return listener
+
+    def close(self) -> None:
+        """Delete the file, unless it is another program's by now. Call this before the listener is closed."""
+        self._job.close()
+        with suppress(FileNotFoundError, PermissionError):  # The next start removes a dead socket.
+            if _file_id(self._absolute) == self._own:
+                os.unlink(self._absolute)
+
+    def _check_folder(self) -> None:
+        """Raise `OSError` unless a new socket belongs in the folder that the path now leads to."""
+        folder = _file_id(os.path.dirname(self._absolute))
+        if folder is None:  # It is not created here, because its owner and mode say who may connect.
+            raise OSError(errno.ENOENT, "its folder does not exist")
+        if self._keeps_folder and folder != self._folder:
+            raise OSError(errno.ESTALE, "its folder has been replaced")
+        if _file_id(os.path.dirname(self._path) or ".") != folder:
+            raise OSError(errno.ESTALE, "the process has changed its working directory")
+
+    def _new_listener(self) -> sockets.Socket:
+        sockets.remove_dead_socket(self._path)
+        listener = sockets.bind_unix(self._path)
+        try:
+            self._set_rights(self._path)
+            listener.listen(self._backlog)
+            self._own = _file_id(self._path)
+        except BaseException:
+            listener.close()
+            with suppress(FileNotFoundError):
+                os.unlink(self._path)
+            raise
+        return listener
+
+
+def _file_id(path: str) -> _FileId | None:
+    """Return the id of the file at this path, or None if there is none."""
+    try:
+        status = os.stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return _FileId(status.st_dev, status.st_ino)
