@@ -12,8 +12,6 @@ from raftcluster.internal.waiting.flags import Flag
 
 MINOR_0_5: Final = 4
 """Since this release a node takes a socket for each thread of its workers, and large frames."""
-MINOR_0_6: Final = 5
-"""Since this release a node recognises the repetition of a call that only adds to its mail log or its counters."""
 
 _MOUNT_FOLDER: Final = (
     "a deleted socket is mounted here: mount its folder, since the node makes a new one at each start"

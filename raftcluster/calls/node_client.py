@@ -16,9 +16,9 @@ from weakref import ref
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.conversation import OutgoingCall
-from raftcluster.calls.known_node import MINOR_0_6, minor_of
+from raftcluster.calls.known_node import minor_of
 from raftcluster.calls.node_connection import NodeConnection
-from raftcluster.calls.protocol import ERROR
+from raftcluster.calls.protocol import ERROR, MINOR_0_6
 from raftcluster.calls.releases import RESTART_NODE, NodeTooOld
 from raftcluster.calls.socket_path import lasting_path
 from raftcluster.calls.socket_pool import retry_pauses
