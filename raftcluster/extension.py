@@ -373,7 +373,11 @@ class Extension:
         """
 
     def start(self) -> None:
-        """Start the extension's threads. The node runs, but may not have a leader yet."""
+        """Start the extension's threads. The node runs, but may not have a leader yet.
+
+        A read in this method does not wait for a node that has just joined, and so may find empty tables. A read on the
+        extension's threads, or in `wait_ready`, has the cluster's data.
+        """
 
     def wait_ready(self, seconds: float) -> None:
         """Wait at most `seconds` for what `Node.open` should not return without. The node has a leader.

@@ -33,6 +33,9 @@ class Reporter(Extension):
     def open(self, context):
         self._node = context.node
 
+    def start(self):
+        self._node.config.get("gateway/domains")  # This must not keep a node without data from opening.
+
     def status(self):
         return {"reporter_domains": self._node.config.get("gateway/domains", [])}
 
