@@ -154,9 +154,10 @@ def allowing_sigpipe() -> Iterator[None]:
     """Unblock SIGPIPE around code that may start a process, such as a function of the program.
 
     A child inherits the blocked signals of the thread that starts it. The writer in its pipeline would then outlive the
-    reader.
+    reader. If the program lets the signal end the process, it stays blocked, because the node would end with it.
     """
-    if signal.SIGPIPE not in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+    is_fatal = signal.getsignal(signal.SIGPIPE) == signal.SIG_DFL
+    if is_fatal or signal.SIGPIPE not in signal.pthread_sigmask(signal.SIG_BLOCK, []):
         yield
         return
     signal.sigtimedwait([signal.SIGPIPE], 0)  # An earlier write to a closed peer may have left the signal pending.

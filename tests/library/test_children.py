@@ -76,3 +76,15 @@ def test_an_earlier_sigpipe_is_dropped_and_the_thread_is_protected_again() -> No
     finally:
         signal.signal(signal.SIGPIPE, former)
     assert not received
+
+
+def test_the_signal_stays_blocked_if_it_would_end_the_process() -> None:
+    def work() -> set[Any]:
+        with allowing_sigpipe():
+            return set(signal.pthread_sigmask(signal.SIG_BLOCK, []))
+
+    former = signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    try:
+        assert signal.SIGPIPE in on_a_thread_of_the_node(work)
+    finally:
+        signal.signal(signal.SIGPIPE, former)
