@@ -210,8 +210,9 @@ class Config:
         while True:
             try:
                 compared = self._compared(conditions)
-                check_schemas(self._host, wanted)
-                check_required(self._host, wanted, self._is_member, max(end - time.monotonic(), 0.001))
+                check_schemas(self._host, wanted, self._typed.has_type)
+                left = max(end - time.monotonic(), 0.001)
+                check_required(self._host, wanted, self._typed.has_type, self._is_member, left)
                 self._typed.check(
                     wanted, partial(read_values, self._host), partial(self._read_overrides, end), self._is_member
                 )

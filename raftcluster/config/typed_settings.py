@@ -35,6 +35,9 @@ _DESCRIBED: Final = (
 _KEYS_TITLE: Final = "a dict whose keys match "
 """A field has this title, followed by a pattern. The nodes of all releases store a title, and `apply` ignores it."""
 _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
+_PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
+"""Unlike msgspec, pydantic also reads a key with leading zeros, or of any length."""
+_RAISE_VERSION: Final = "if the program's type allows this now, register it with a higher version"
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
 """Does what `read_values` does at the node."""
@@ -75,6 +78,10 @@ class TypedSettings:
     def has_types(self) -> bool:
         """Return True if this process has registered a type."""
         return bool(self._models)
+
+    def has_type(self, prefix: str) -> bool:
+        """Return True if this process has registered a type for this prefix."""
+        return prefix in self._models
 
     def load(self, prefix: str, node: str | None, consistency: Consistency = "local") -> Any:
         """See `Config.load`."""
@@ -173,8 +180,11 @@ def _check_on_all_nodes(
             log.warning("%s, which is no member; %s before it joins", problem, remedy)
 
 
-def check_schemas(host: Host, changes: Sequence[Sequence[Value]]) -> None:
-    """Raise `InvalidValue` unless the cluster's schemas accept `changes`."""
+def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Callable[[str], bool]) -> None:
+    """Raise `InvalidValue` unless the cluster's schemas accept `changes`.
+
+    Where this process `has_type` for a prefix, that type judges the keys of dicts. It may allow more than the schema.
+    """
 
     def read(tables: ReadTables, now: int) -> list[Schema | None]:
         return [read_schema(tables, str(change[1])) for change in changes]
@@ -183,7 +193,8 @@ def check_schemas(host: Host, changes: Sequence[Sequence[Value]]) -> None:
     for change, schema in zip(changes, host.query(NAME, read), strict=True):
         if schema is not None and change[0] == "set":
             check_setting(schema.document, schema.prefix, shared_key(str(change[1])), change[2], validation)
-            _check_keys(schema, shared_key(str(change[1])), change[2])
+            if not has_type(schema.prefix):
+                _check_keys(schema, shared_key(str(change[1])), change[2])
 
 
 def _check_keys(schema: Schema, key: str, value: Value) -> None:
@@ -191,14 +202,22 @@ def _check_keys(schema: Schema, key: str, value: Value) -> None:
     if title.startswith(_KEYS_TITLE) and isinstance(value, dict):
         for name in value:
             if not re.fullmatch(title.removeprefix(_KEYS_TITLE), name):
-                raise InvalidValue(f"{key} takes {title}, not the key {name!a:.60}", subject=key)
+                raise InvalidValue(f"{key} takes {title}, not the key {name!a:.60}", subject=key, remedy=_RAISE_VERSION)
 
 
 def check_required(
-    host: Host, changes: Sequence[Sequence[Value]], is_member: Callable[[str], bool], deadline: float
+    host: Host,
+    changes: Sequence[Sequence[Value]],
+    has_type: Callable[[str], bool],
+    is_member: Callable[[str], bool],
+    deadline: float,
 ) -> None:
-    """Raise `InvalidValue` if `changes` take the value of a field without a default from the cluster or a member."""
-    deleted = [str(change[1]) for change in changes if change[0] == "delete"]
+    """Raise `InvalidValue` if `changes` take the value of a field without a default from the cluster or a member.
+
+    Where this process `has_type` for a prefix, that type judges instead. It may have got a default since.
+    """
+    keys = (str(change[1]) for change in changes if change[0] == "delete")
+    deleted = [key for key in keys if not has_type(_place_of(key).prefix)]
     given = {change[1] for change in changes if change[0] == "set"}
 
     def read(tables: ReadTables, now: int) -> list[str]:
@@ -219,7 +238,7 @@ def check_required(
                 raise InvalidValue(
                     f"{key} cannot be deleted, because the field has no default",
                     subject=key,
-                    remedy=f"give {shared_key(key)} another value instead",
+                    remedy=f"give {shared_key(key)} another value instead; {_RAISE_VERSION}",
                 )
 
 
@@ -260,11 +279,20 @@ def document_of(model: type) -> dict[str, Value]:
         ) from error
     whole = _resolve(schema, schema.get("$defs", {}), ())
     kept = {name: whole[name] for name in ("title", "description", "required") if whole.get(name)}
+    is_pydantic = _inherits(model, "pydantic", "BaseModel")
+    if is_pydantic and _may_fill_in_fields(model):
+        kept.pop("required", None)
     fields = whole.get("properties", {})
     for name, annotation in _annotations(model).items():
         if name in fields and (keyed := _keyed_dict(annotation)):
-            fields[name]["title"] = _KEYS_TITLE + keyed.key_pattern
+            is_lenient = is_pydantic and keyed.key_pattern == _INTEGER_PATTERN
+            fields[name]["title"] = _KEYS_TITLE + (_PYDANTIC_INTEGER_PATTERN if is_lenient else keyed.key_pattern)
     return dict(to_supported({**kept, "properties": fields}))
+
+
+def _may_fill_in_fields(model: Any) -> bool:
+    """Return True if a pydantic model has a validator that sees its values before their fields are checked."""
+    return any(each.info.mode != "after" for each in model.__pydantic_decorators__.model_validators.values())
 
 
 class _KeyedDict(NamedTuple):
@@ -287,6 +315,8 @@ def _keyed_dict(annotation: Any) -> _KeyedDict | None:
     if keys is int:
         return _KeyedDict(_INTEGER_PATTERN, values)
     if isinstance(keys, type) and issubclass(keys, enum.Enum):
+        if any("_missing_" in vars(each) for each in keys.__mro__ if each.__module__ != "enum"):
+            return None  # The enum takes further spellings.
         choices = [each.value for each in keys]
     elif typing.get_origin(keys) is typing.Literal:
         choices = list(typing.get_args(keys))

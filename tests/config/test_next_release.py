@@ -276,7 +276,7 @@ def test_a_field_without_a_default_keeps_a_value(cluster, library, prefix):
     ("keys", "stored", "loaded", "wrong"),
     [
         (int, "550", 550, "5xx"),
-        (int, "-9999999999999999999", -9999999999999999999, "007"),
+        (int, "-9999999999999999999", -9999999999999999999, "0x7"),
         (Literal["a.b", "c"], "a.b", "a.b", "a-b"),
         (Direction, "in", Direction.IN, "in\n"),
     ],
@@ -336,3 +336,42 @@ def test_the_error_of_an_earlier_msgspec_becomes_an_invalid_value(configs, prefi
     monkeypatch.setattr(msgspec, "convert", convert)
     with pytest.raises(InvalidValue, match="low is above high"):
         configs[0].set(f"{prefix}/low", 9)
+
+
+def test_a_type_that_has_become_lenient_without_a_new_version_judges_its_own_changes(cluster, library, prefix):
+    config = cluster[0].config
+    config.set(f"{prefix}/relay", "mx")
+    config.register(prefix, define(library, {"relay": (str, REQUIRED), "routes": (dict[int, str], {})}))
+    config.register(prefix, define(library, {"relay": (str, "localhost"), "routes": (dict[str, str], {})}))
+    config.delete(f"{prefix}/relay")
+    config.set(f"{prefix}/routes", {"smtp": "mx"})
+    assert config.load(prefix).routes == {"smtp": "mx"}
+
+
+class Colour(enum.StrEnum):
+    RED = "red"
+
+    @classmethod
+    def _missing_(cls, value):
+        return cls.RED
+
+
+class Lenient(pydantic.BaseModel):
+    relay: str
+    ports: dict[int, str] = {}
+    colours: dict[Colour, int] = {}
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def fill_in(cls, values):
+        return {"relay": "localhost", **values}
+
+
+def test_a_node_refuses_nothing_that_a_workers_model_takes(cluster, prefix):
+    config = cluster.worker(0).config
+    config.register(prefix, Lenient)
+    config.set(f"{prefix}/relay", "mx")
+    config.delete(f"{prefix}/relay")
+    config.set(f"{prefix}/ports", {"007": "a", str(2**64 - 1): "b"})
+    config.set(f"{prefix}/colours", {"Red": 1})
+    assert config.load(prefix).ports == {7: "a", 2**64 - 1: "b"}
