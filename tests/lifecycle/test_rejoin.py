@@ -20,6 +20,7 @@ from raftcluster.consensus.ports import Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
+from raftcluster.internal.own_state import reading_own_state
 from raftcluster.membership import decisions, generations
 from raftcluster.membership.actions import Action, NodeState
 from raftcluster.membership.joining import join_protocol
@@ -153,7 +154,8 @@ def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_p
         cluster.stop(2)
         new = cluster.start(2, ready_seconds=0)
         eventually(lambda: new._replica.has_leader, SECONDS, "it hears the leader")
-        assert drawn(new, "local") is None
+        with reading_own_state():  # Any other read would wait for the cluster's data.
+            assert drawn(new, "local") is None
         assert others[0].members.get(new.id).role == "learner"
 
         write_checkpoints(others)
