@@ -58,7 +58,7 @@ class WorkerGreylist(RemoteGreylist):
         super().__init__(worker)
         if on_unavailable not in (PASS, DEFER):
             raise invalid("on_unavailable", on_unavailable, 'give "pass" or "defer"')
-        self._on_unavailable = on_unavailable
+        self._on_unavailable: Action = on_unavailable
         self._last: tuple[Value, Verdict | None] = ([], None)
         """The last answer and its verdict are kept for reuse, because first attempts at one time get equal answers."""
 
