@@ -597,7 +597,7 @@ def test_a_faulty_trail_is_an_alarm_and_the_others_go_on(directory: Path, steps_
         eventually(lambda: words in node.status()["alarms"].get("extension", ""))
         node.config.set("colour", "blue")
         eventually(lambda: events(directory, "config-changed"))
-        assert node.audit(1)[0].log == "config"
+        assert next(change.log for change in node.audit() if change.log != "cluster") == "config"
         assert "in newest of the audit trail notes" in node.status()["alarms"]["extension"]
 
 

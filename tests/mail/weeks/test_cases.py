@@ -91,7 +91,9 @@ def test_a_click_works_despite_spf_but_not_for_forgers(site: DeskSite, is_allowe
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
     defer_and_click(site, mail)
-    assert site.cluster[1].audit(1)[0].author == "carla"
+    # Weeks pass between the tests, so the cluster may be renewing its certificates meanwhile.
+    latest = next(change for change in site.cluster[1].audit() if change.log != "cluster")
+    assert latest.author == "carla"
     assert site.send(mail._replace(**BOT)) == "defer"
     assert site.send(mail._replace(client="203.0.114.9", name="mail.forger.com")) == "defer"
     assert site.send(mail) == "pass"
