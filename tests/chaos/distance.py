@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 from tests.chaos.cluster import Cluster
+from tests.chaos.network import Line
 from tests.chaos.nodes import NodeProcess
 from tests.support.helpers import eventually
 
@@ -23,9 +24,7 @@ class FarFounderCluster(Cluster):
     """Has its delays from the first packet on, because the kernel remembers a short round trip for minutes."""
 
     def _start(self) -> None:
-        far, *near = (node.number for node in self.nodes)
-        pairs = [pair for each in near for pair in ((far, each), (each, far))]
-        self.network.rules({pair: {"delay": DELAY_SECONDS} for pair in pairs})
+        self.network.set_lines({self.nodes[0].number: Line(round_trip=2 * DELAY_SECONDS)})
         super()._start()
 
 

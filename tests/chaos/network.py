@@ -1,111 +1,117 @@
-"""The hosts' network: one namespace each, and between them the switch that can cut, lose and delay."""
+"""Hosts whose packets pass a switch that can cut, lose, delay and queue them.
+
+This puts mx3 far from mx1 and mx2:
+
+    with Network(3, directory, seed) as network:
+        network.set_lines({3: Line(round_trip=0.280, loss=0.01)})
+"""
 
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping
+from dataclasses import dataclass
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
 import psutil
 
-from tests.chaos.switch import DEVICE
+from tests.e2e.hosts import COMMAND_SECONDS, LINK, Hosts, ip
 from tests.support.children import Child
-
-COMMAND_SECONDS = 60.0
-ANSWER_SECONDS = 60.0
-TAG = "rcchaos"
 
 Rule = Mapping[str, Any]
 
 
-class Network:
-    """The network of the hosts 1 to `count`, at the addresses 10.77.0.1, 10.77.0.2 and so on.
+@dataclass(frozen=True)
+class Line:
+    """The line between one host and the switch. A packet passes the lines of its source and of its destination."""
 
-    Use it as a context manager in a mount namespace of its own, so that the mounts of `ip netns` end with that
-    namespace. It needs root and is not thread-safe.
-    """
+    round_trip: float = 0.0
+    """The seconds to the switch and back. Two hosts are the sum of their values apart."""
+    jitter: float = 0.0
+    """A round trip takes up to this many seconds longer, at random."""
+    loss: float = 0.0
+    """The share of the packets that is lost, in each direction."""
+    mbit: float | None = None
+    """The Mbit/s of each direction, which all connections of the host share."""
+    queue: float = 0.2
+    """A line with `mbit` drops a packet that would have to wait for more seconds than this."""
+
+
+class Network(Hosts):
+    """Hosts that are connected by `tests.chaos.switch` instead of a bridge. Their TCP is cubic, as Debian's is."""
+
+    prefix = "rcchaos"
 
     def __init__(self, count: int, directory: Path, seed: int) -> None:
-        self.numbers = range(1, count + 1)
+        super().__init__(count)
         self._log = directory / "switch.log"
         self._seed = seed
-        self._switch: Child | None = None
+        self._process: Child | None = None
 
-    def __enter__(self) -> Network:
+    def _build(self) -> None:
         sweep()
-        try:
-            for number in self.numbers:
-                ip("netns", "add", self.namespace(number))
-            hosts = [f"{self.namespace(number)}={self.address(number)}" for number in self.numbers]
-            command = [sys.executable, "-m", "tests.chaos.switch", str(self._seed), *hosts]
-            self._switch = Child("switch", command, self._log, pipes=True)
-            assert json.loads(self._switch.line(COMMAND_SECONDS)) == "ready"
-        except BaseException:
-            self._close()
-            raise
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._close()
-
-    def _close(self) -> None:
         for number in self.numbers:
-            self.kill_all(number)
-        if self._switch is not None:
-            self._switch.kill()
+            ip("netns", "add", self.namespace(number))
+        hosts = [f"{self.namespace(number)}={self.address(number)}" for number in self.numbers]
+        # With a higher priority, the switch keeps its delays while the nodes occupy all processors.
+        command = ["nice", "-n", "-10", sys.executable, "-m", "tests.chaos.switch", str(self._seed), LINK, *hosts]
+        self._process = Child("switch", command, self._log, pipes=True)
+        assert json.loads(self._process.line(COMMAND_SECONDS)) == "ready"
         for number in self.numbers:
-            subprocess.run(
-                ["ip", "netns", "delete", self.namespace(number)], capture_output=True, timeout=COMMAND_SECONDS
-            )
+            self.plug(number, "up")
 
-    def namespace(self, number: int) -> str:
-        return f"{TAG}{os.getpid()}-{number}"
-
-    def address(self, number: int) -> str:
-        return f"10.77.0.{number}"
-
-    def command(self, number: int, arguments: Sequence[str]) -> list[str]:
-        """The command line that runs `arguments` on the host."""
-        return ["ip", "netns", "exec", self.namespace(number), *arguments]
-
-    def kill_all(self, number: int) -> None:
-        """SIGKILL to everything on the host."""
-        listed = subprocess.run(
-            ["ip", "netns", "pids", self.namespace(number)], capture_output=True, text=True, timeout=COMMAND_SECONDS
-        )
-        for pid in listed.stdout.split():
-            with suppress(psutil.NoSuchProcess):  # it may have ended by itself since
-                psutil.Process(int(pid)).kill()
+    def _tear_down(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+        super()._tear_down()
 
     def plug(self, number: int, state: str) -> None:
-        """The host's device is put "up" or "down"."""
-        ip("-n", self.namespace(number), "link", "set", DEVICE, state)
+        """Put the host's device "up" or "down"."""
+        host = self.namespace(number)
+        ip("-n", host, "link", "set", LINK, state)
+        if state == "up":
+            # The machine's default may be BBR, which does not slow down for a lost packet and so hides its cost.
+            ip("-n", host, "route", "replace", f"{self.address(0)}/24", "dev", LINK, "congctl", "cubic")
 
     def rules(self, links: Mapping[tuple[int, int], Rule]) -> dict[str, int]:
-        """From now on these (from, to) -> rule hold, and no others; the counts of packets so far. See `switch`."""
-        assert self._switch is not None
+        """Replace all rules with one for each (source, destination). Return the switch's counts of packets so far."""
+        assert self._process is not None
         named = {f"{self.address(one)}>{self.address(other)}": rule for (one, other), rule in links.items()}
-        self._switch.tell(json.dumps(named))
-        counts: dict[str, int] = json.loads(self._switch.line(ANSWER_SECONDS))
+        self._process.tell(json.dumps(named))
+        counts: dict[str, int] = json.loads(self._process.line(COMMAND_SECONDS))
         return counts
 
-    def alive(self) -> bool:
-        """True; AssertionError when the switch has ended."""
-        return self._switch is not None and self._switch.alive()
+    def set_lines(self, lines: Mapping[int, Line]) -> None:
+        """Replace all rules with these hosts' lines. The other hosts get perfect ones.
 
+        The kernel remembers the least round trip of an open connection for minutes.
+        """
 
-def ip(*arguments: str) -> None:
-    done = subprocess.run(["ip", *arguments], capture_output=True, text=True, timeout=COMMAND_SECONDS)
-    assert done.returncode == 0, f"ip {' '.join(arguments)}: {done.stderr}"
+        def rule(source: int, destination: int) -> Rule:
+            up = lines.get(source, Line())
+            down = lines.get(destination, Line())
+            passed = {f"from {source}": up, f"to {destination}": down}
+            return {
+                "delay": (up.round_trip + down.round_trip) / 2,
+                "jitter": (up.jitter + down.jitter) / 2,
+                "loss": 1 - (1 - up.loss) * (1 - down.loss),
+                "queues": [[name, line.mbit, line.queue] for name, line in passed.items() if line.mbit],
+            }
+
+        self.rules({pair: rule(*pair) for pair in permutations(self.numbers, 2)})
+
+    def sent_bytes(self, number: int) -> int:
+        """Return the bytes that the host has sent to the others, with headers and retransmissions."""
+        (device,) = json.loads(ip("-n", self.namespace(number), "-json", "-statistics", "link", "show", LINK))
+        return int(device["stats64"]["tx"]["bytes"])
 
 
 def sweep() -> None:
-    """Remove the names that a killed run has left; its namespaces went with its mount namespace and its processes."""
-    for path in Path("/run/netns").glob(f"{TAG}*-*"):
-        if not psutil.pid_exists(int(path.name.removeprefix(TAG).partition("-")[0])):
-            path.unlink()
+    """Remove the namespaces that a killed run has left. Another run may be doing the same."""
+    for path in Path("/run/netns").glob(f"{Network.prefix}*-*"):
+        if not psutil.pid_exists(int(path.name.removeprefix(Network.prefix).partition("-")[0])):
+            subprocess.run(["ip", "netns", "delete", path.name], capture_output=True, timeout=COMMAND_SECONDS)

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.network import Network
 from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND
 from tests.released.releases import install
+from tests.support.helpers import SEED
 from tests.support.name_server import NameServer
 
 LONGEST = (
@@ -37,6 +39,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def hosts() -> Iterator[Hosts]:
     """Three hosts, taken down whatever happens."""
     with Hosts(3) as three:
+        yield three
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[Network]:
+    """Three hosts whose lines can be long, lossy or thin."""
+    with Network(3, tmp_path, SEED) as three:
         yield three
 
 

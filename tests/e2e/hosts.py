@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
+from typing import Self
 
 import psutil
 
@@ -35,21 +36,33 @@ CUT = (
 _SERIAL = itertools.count(1)
 
 
-def _run(*arguments: str) -> None:
-    done = subprocess.run(arguments, capture_output=True, text=True, timeout=COMMAND_SECONDS)
-    assert done.returncode == 0, f"{' '.join(arguments)}: {done.stderr}"
+def ip(*arguments: str) -> str:
+    """Run the command `ip`, which must succeed, and return its output."""
+    done = subprocess.run(["ip", *arguments], capture_output=True, text=True, timeout=COMMAND_SECONDS)
+    assert done.returncode == 0, f"ip {' '.join(arguments)}: {done.stderr}"
+    return done.stdout
+
+
+def _kill_all(namespace: str) -> None:
+    listed = subprocess.run(["ip", "netns", "pids", namespace], capture_output=True, text=True, timeout=COMMAND_SECONDS)
+    for pid in listed.stdout.split():
+        with suppress(psutil.NoSuchProcess):  # It may have ended by itself since.
+            psutil.Process(int(pid)).kill()
 
 
 class Hosts:
     """`count` hosts, numbered from 1, with the addresses 10.77.0.1, .2, ... Root only. Not thread-safe."""
 
+    prefix = "rc"
+    """The names of the namespaces begin with this, and with the id of the process that has made them."""
+
     def __init__(self, count: int) -> None:
         assert os.geteuid() == 0, "network namespaces need root: ./run e2e"
-        self._tag = f"rc{os.getpid()}-{next(_SERIAL)}-"
+        self._tag = f"{self.prefix}{os.getpid()}-{next(_SERIAL)}-"
         self._switch = f"{self._tag}switch"
         self.numbers = range(1, count + 1)
 
-    def __enter__(self) -> Hosts:
+    def __enter__(self) -> Self:
         try:
             self._build()
         except BaseException:
@@ -63,29 +76,26 @@ class Hosts:
         self._tear_down()
 
     def _build(self) -> None:
-        _run("ip", "netns", "add", self._switch)
-        _run("ip", "-n", self._switch, "link", "add", "br0", "type", "bridge")
-        _run("ip", "-n", self._switch, "link", "set", "br0", "up")
+        ip("netns", "add", self._switch)
+        ip("-n", self._switch, "link", "add", "br0", "type", "bridge")
+        ip("-n", self._switch, "link", "set", "br0", "up")
         for number in self.numbers:
             host, port = self.namespace(number), f"port{number}"
-            _run("ip", "netns", "add", host)
-            _run("ip", "link", "add", LINK, "netns", host, "type", "veth", "peer", "name", port, "netns", self._switch)
-            _run("ip", "-n", self._switch, "link", "set", port, "master", "br0", "up")
-            _run("ip", "-n", host, "address", "add", f"{self.address(number)}/24", "dev", LINK)
-            _run("ip", "-n", host, "link", "set", LINK, "up")
-            _run("ip", "-n", host, "link", "set", "lo", "up")
+            ip("netns", "add", host)
+            ip("link", "add", LINK, "netns", host, "type", "veth", "peer", "name", port, "netns", self._switch)
+            ip("-n", self._switch, "link", "set", port, "master", "br0", "up")
+            ip("-n", host, "address", "add", f"{self.address(number)}/24", "dev", LINK)
+            ip("-n", host, "link", "set", LINK, "up")
+            ip("-n", host, "link", "set", "lo", "up")
         for number in self.numbers[1:]:  # A bridge forwards some time after its port is up.
             eventually(partial(self.reaches, number, 1), what=f"mx{number} is connected")
 
     def _tear_down(self) -> None:
         existing = {path.name for path in Path("/run/netns").glob(f"{self._tag}*")}
         for namespace in existing:
-            listed = subprocess.run(["ip", "netns", "pids", namespace], capture_output=True, text=True, timeout=60)
-            for pid in listed.stdout.split():
-                with suppress(psutil.NoSuchProcess):  # it may have ended by itself since
-                    psutil.Process(int(pid)).kill()
+            _kill_all(namespace)
         for namespace in existing:
-            _run("ip", "netns", "delete", namespace)
+            ip("netns", "delete", namespace)
 
     def namespace(self, number: int) -> str:
         """The name of the namespace, as `ip netns` has it."""
@@ -110,6 +120,10 @@ class Hosts:
         """Start a program on the host. It ends with the host at the latest."""
         return Child(name, self.command(number, arguments), log)
 
+    def kill_all(self, number: int) -> None:
+        """Send SIGKILL to every process on the host."""
+        _kill_all(self.namespace(number))
+
     @contextmanager
     def inside(self, number: int) -> Iterator[None]:
         """Move this thread, and so the programs that it starts, into a host's network."""
@@ -129,11 +143,6 @@ class Hosts:
         """Drop every packet between this host and the others, both ways; loopback stays. Nobody is told, as in life."""
         done = self.run(number, "nft", CUT)
         assert done.returncode == 0, done.stderr
-
-    def throttle(self, number: int, rate: str) -> None:
-        """Limit the traffic to this host, as in `500kbit`."""
-        bucket = ("tbf", "rate", rate, "burst", "16k", "latency", "200ms")
-        _run("tc", "-n", self._switch, "qdisc", "replace", "dev", f"port{number}", "root", *bucket)
 
     def heal(self, number: int) -> None:
         """Undo `cut`; returns when another host answers a ping."""

@@ -1,0 +1,57 @@
+"""The lines of the network do what they are set to. A busy machine adds time, so there are only lower bounds."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+from tests.chaos.network import Line, Network
+
+
+@contextmanager
+def connection(network: Network, source: int, destination: int) -> Iterator[tuple[socket.socket, socket.socket]]:
+    with network.inside(destination):
+        listener = socket.create_server((network.address(destination), 0))
+    with network.inside(source):
+        sender = socket.create_connection(listener.getsockname(), timeout=60)
+    with listener, sender, listener.accept()[0] as receiver:
+        yield sender, receiver
+
+
+def transfer(network: Network, source: int, destination: int, size: int) -> None:
+    with connection(network, source, destination) as (sender, receiver), ThreadPoolExecutor() as pool:
+        pool.submit(sender.sendall, bytes(size))
+        assert len(receiver.recv(size, socket.MSG_WAITALL)) == size
+
+
+def test_both_ends_use_cubic_also_after_a_host_was_unplugged(network: Network) -> None:
+    network.plug(1, "down")
+    network.plug(1, "up")
+    with connection(network, 1, 2) as ends:
+        for end in ends:
+            assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).startswith(b"cubic")
+
+
+def test_two_hosts_are_the_sum_of_their_lines_apart(network: Network) -> None:
+    network.set_lines({1: Line(round_trip=0.1), 2: Line(round_trip=0.2)})
+    began = time.monotonic()
+    with connection(network, 1, 2):
+        assert time.monotonic() - began >= 0.3
+
+
+def test_the_connections_of_a_host_share_its_thin_line(network: Network) -> None:
+    network.set_lines({3: Line(mbit=2)})
+    began = time.monotonic()
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda other: transfer(network, 3, other, 125_000), (1, 2)))
+    assert time.monotonic() - began >= 1
+    assert network.sent_bytes(3) > 250_000
+
+
+def test_a_lossy_line_loses_packets_and_tcp_repeats_them(network: Network) -> None:
+    network.set_lines({3: Line(loss=0.02)})
+    transfer(network, 1, 3, 2_000_000)
+    assert network.rules({})["lost"] > 0
