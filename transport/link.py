@@ -25,6 +25,18 @@ RELINK: Final = 2
 READ_BYTES: Final = 256 * limits.KIB
 _WRITE_BYTES: Final = 256 * limits.KIB
 """At most this much is encrypted at once, because TLS never shrinks a buffer that has grown."""
+_DELAYED_ACK_SECONDS: Final = 0.050
+"""A kernel acknowledges a packet within this time, even if the process that is to read it is busy."""
+
+
+def line_round_trip(kernel: sockets.RoundTrips, ping: float | None) -> float:
+    """Return the seconds of a round trip on the line itself, without the time for which busy processes wait.
+
+    That is usually the kernel's least round trip. But the kernel keeps that for minutes after a route has changed or a
+    queue has built up. The present round trip counts when it is longer than a delayed acknowledgement can explain.
+    """
+    present = kernel.smoothed if ping is None else min(kernel.smoothed, ping)
+    return present if present > kernel.least + _DELAYED_ACK_SECONDS else kernel.least
 
 
 class Link:
@@ -62,6 +74,9 @@ class Link:
         """The time at which the first part of an unfinished frame arrived, or None if there is no such frame."""
         self._round_trip: float | None = None
         self._distance: float | None = None
+        self.line_round_trip = 0.0
+        """A round trip on the line takes this many seconds at present. It is 0 if the kernel does not tell."""
+        self._measure()
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame. Returns False, and drops the frame, if the queue is full."""
@@ -148,8 +163,12 @@ class Link:
 
     def _ping(self, now: float) -> None:
         self._pinged_at = now
-        self._distance = sockets.least_round_trip(self._socket)
         self.send(frames.encode([PING, time.monotonic()]))
+
+    def _measure(self) -> None:
+        if (kernel := sockets.round_trips(self._socket)) is not None:
+            self._distance = kernel.least
+            self.line_round_trip = line_round_trip(kernel, self._round_trip)
 
     def ask_relink(self) -> None:
         """Ask the peer, which dialled, for a new link."""
@@ -178,6 +197,7 @@ class Link:
             queued=self.queued,
             hello=self.connection.hello,
             distance=self._distance,
+            line_round_trip=self.line_round_trip,
         )
 
     def _encrypt(self) -> None:
@@ -208,6 +228,7 @@ class Link:
             case [int(kind), float(stamp)] if kind == PONG:
                 self.confirmed = stamp
                 self._round_trip = max(0.0, time.monotonic() - stamp)
+                self._measure()
             case [int(kind)] if kind == RELINK:
                 self.relink_asked = True
             case _:

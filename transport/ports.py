@@ -129,6 +129,8 @@ class LinkInfo:
     """What the peer says about itself, such as its product and schema. Its identity is never taken from here."""
     distance: float | None = None
     """This is the least round trip of the last minutes in seconds, as the kernel has measured it, or None."""
+    line_round_trip: float = 0.0
+    """A round trip on the line takes this many seconds at present, however busy the two nodes are."""
 
 
 class MessageStream(Protocol):

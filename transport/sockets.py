@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 from pathlib import Path
 from struct import Struct
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import AddressInUse, MissingPrivilege
 from raftcluster.internal import forks, limits
@@ -28,8 +28,8 @@ NO_SIGNAL: Final = int(socket.MSG_NOSIGNAL)
 _BIND_ADDRESS_NO_PORT: Final = 24
 """With this option of ip(7), `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
 _LISTENING: Final = "0A"
-_LEAST_ROUND_TRIP: Final = Struct("=148xI")
-"""This reads the microseconds of `tcpi_min_rtt` from Linux's `struct tcp_info`."""
+_ROUND_TRIPS: Final = Struct("=68xI76xI")
+"""This reads the microseconds of `tcpi_rtt` and `tcpi_min_rtt` from Linux's `struct tcp_info`."""
 _NOT_MEASURED: Final = 2**32 - 1
 
 
@@ -206,19 +206,25 @@ def unacknowledged(sock: Socket) -> int:
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
 
-def least_round_trip(sock: Socket) -> float | None:
-    """Return the seconds of the connection's least round trip, or None if the kernel does not tell them.
+class RoundTrips(NamedTuple):
+    """Holds the round trips of a connection in seconds, as the kernel has measured them."""
 
-    The kernel looks back as far as `net.ipv4.tcp_min_rtt_wlen` says, which is five minutes by default.
-    """
+    least: float
+    """The kernel looks back as far as `net.ipv4.tcp_min_rtt_wlen` says, which is five minutes by default."""
+    smoothed: float
+    """This is a mean of about the last eight round trips."""
+
+
+def round_trips(sock: Socket) -> RoundTrips | None:
+    """Return the connection's round trips, or None if the kernel does not tell them."""
     try:
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LEAST_ROUND_TRIP.size)
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIPS.size)
     except OSError:
         return None
-    if len(info) < _LEAST_ROUND_TRIP.size:
+    if len(info) < _ROUND_TRIPS.size:
         return None
-    (microseconds,) = _LEAST_ROUND_TRIP.unpack(info)
-    return None if microseconds in (0, _NOT_MEASURED) else float(microseconds) / 1e6
+    smoothed, least = _ROUND_TRIPS.unpack(info)
+    return None if least in (0, _NOT_MEASURED) else RoundTrips(least / 1e6, smoothed / 1e6)
 
 
 def bound(listener: Socket) -> Address:

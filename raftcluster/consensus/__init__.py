@@ -6,7 +6,8 @@ Begin with `replica`, which is one node without threads, sockets or disks. `runt
 `pysyncobj_adapter` wraps the Raft engine, `guard` makes that engine safe, and `leadership` replaces a bad leader.
 `rollback_detector` keeps out members whose disks were rolled back, and `table_comparer` finds members whose tables
 differ. `placement` keeps the leadership near a majority, or at a preferred host. `retention` keeps the log for
-members that lack it, and `flow_control` sends it no faster than they take it.
+members that lack it, and `flow_control` sends it no faster than they take it. `timeouts` fits the timing to the
+distance between the hosts.
 
 This is the contract between these modules, their users and the storage:
 
@@ -27,7 +28,7 @@ This is the contract between these modules, their users and the storage:
    error of this host's disk or memory stops the node, even if the machine catches it.
 7. The node that was asked answers its caller after it has applied the entry itself. Results are not sent. That node
    learns of the commit at once; in a busy cluster the other followers learn of it with their next append, within
-   `limits.NOTICE_SECONDS`. Observers without callers learn of it later still: see `observer_pace`.
+   `limits.NOTICE_SECONDS`. Observers and far voters without callers learn of it later still: see `observer_pace`.
 8. A checkpoint stores the tables with the index, term, entry, voters and stamp that they belong to, in one transaction.
    The log is cut only behind a durable checkpoint, and after a restart the tables win over the log.
 9. A snapshot replaces first the tables on disk, then memory, then the log. Meanwhile nothing is applied.

@@ -44,6 +44,9 @@ class Election:
 
         A leader counts as heard for `sticky_seconds` after each of its appends. `is_sticky` and `has_tie_break` say
         whether the guards `sticky` and `tie_break` are on.
+
+        `sticky_seconds` do not grow with the distance. Otherwise a far voter would hold up the election of a near one
+        that has long seen its leader fail.
         """
         self._engine = engine
         self._send = ports.send
@@ -58,6 +61,8 @@ class Election:
         """At this time the last append of a current leader arrived."""
         self.transfer_term = -1
         """The leader of this term has asked this node to campaign at once."""
+        self._handed_over_term = -1
+        """A candidate has asked for votes in this term because its leader had asked it to take over."""
         self._late_since: float | None = None
         """Since this time every append has said that the leader's majority answers late."""
         self._first_probe_at = NEVER
@@ -86,6 +91,11 @@ class Election:
         """Return True if the leader's majority has been answering late for `limits.STALL_SECONDS`."""
         return self._late_since is not None and self.leader_heard_at - self._late_since >= limits.STALL_SECONDS
 
+    @property
+    def is_handed_over(self) -> bool:
+        """Return True if the current term has begun at the request of the previous leader."""
+        return self._engine.term in (self.transfer_term + 1, self._handed_over_term)
+
     def is_leader_missed(self, now: float) -> bool:
         """Return True if voters have kept granting this node's probes, which shows that they hear no leader."""
         has_lasted = self._last_probe_at - self._first_probe_at >= limits.STALL_SECONDS
@@ -107,6 +117,8 @@ class Election:
         if message["term"] < self._engine.term:
             self._tell_term(peer)
             return
+        if message.get("transfer"):
+            self._handed_over_term = message["term"]
         self._engine.receive(peer, message)
 
     def start_pre_vote(self) -> bool:

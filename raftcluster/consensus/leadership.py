@@ -24,7 +24,7 @@ from raftcluster.consensus.election import NEVER
 from raftcluster.consensus.guard import Guard
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
-from raftcluster.internal import limits
+from raftcluster.internal import limits, round_trips
 
 log = logging.getLogger("raftcluster.engine")
 
@@ -32,13 +32,23 @@ CLOCK_CHECK_SECONDS: Final = 1.0
 """A leader compares its wall clock with those of the others this often."""
 RETRY_SECONDS: Final = 30.0
 """Attempts to find a leader with a better clock or better links are this far apart, because there may be none."""
+NEARER_FACTOR: Final = 2.0
+"""One round trip is clearly shorter than another only if the other is at least this many times as long."""
+NEARER_SECONDS: Final = 0.010
+"""One round trip is clearly shorter than another only if they differ by at least this much."""
+
+
+def is_clearly_nearer(one: float, other: float) -> bool:
+    """Return True if the round trip `one` is so much shorter than `other` that it matters for the leadership."""
+    return other >= NEARER_FACTOR * one and other - one >= NEARER_SECONDS
 
 
 class _Transfer(NamedTuple):
     """Describes a transfer of leadership that is under way."""
 
     target: str | None
-    """This voter is to lead next. None stands for the voter with the longest log."""
+    """This voter is to lead next. With None, `_successor` chooses one."""
+    began_at: float
     deadline: float
     """If this node still leads after this time, the transfer has failed."""
 
@@ -47,7 +57,7 @@ class Leadership:
     """Watches whether the right voter leads, and carries out transfers. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, guard: Guard, clock: ClusterTime, ports: Ports, election_seconds: float) -> None:
-        """`election_seconds` is the time that a transfer, or a round of pre-votes, is given to succeed."""
+        """`election_seconds` is the time that a transfer, or a round of pre-votes, is given to succeed on a LAN."""
         self._engine = engine
         self._guard = guard
         self._clock = clock
@@ -81,7 +91,7 @@ class Leadership:
         return self._ports.now() - self._bridged_at < 2 * RETRY_SECONDS
 
     def transfer(self, target: str | None = None) -> bool:
-        """Begin to make `target` the leader, or by default the other voter with the longest log.
+        """Begin to make `target` the leader, or by default a near voter that has caught up.
 
         A follower passes the request on to its leader. Success shows later, as a change of role.
 
@@ -95,9 +105,29 @@ class Leadership:
         candidates = [peer for peer in engine.others if engine.is_linked(peer)]
         if not candidates or (target is not None and target not in candidates):
             return False
-        self._transfer = _Transfer(target, deadline=self._ports.now() + self._election_seconds)
+        now = self._ports.now()
+        self._transfer = _Transfer(target, now, deadline=now + self.transfer_seconds(target))
         self._is_campaign_requested = False
         return True
+
+    def transfer_seconds(self, target: str | None = None) -> float:
+        """Return the time that a transfer is given, in which the successor has to catch up and then to campaign."""
+        successors = self._engine.others if target in (None, self._engine.me) else [target]
+        round_trip = max(map(self._ports.round_trip, successors), default=0.0)
+        return round_trips.stretched(self._election_seconds, 2 * round_trips.ANSWER, round_trip)
+
+    def _successor(self, transfer: _Transfer, now: float) -> str | None:
+        """Return the voter that is to lead next. None stands for the one with the longest log.
+
+        If the transfer names none, the nearest voters get half of its time to catch up before any other is taken.
+        """
+        if transfer.target is not None or now - transfer.began_at > transfer.deadline - now:
+            return transfer.target
+        engine = self._engine
+        lines = {voter: self._ports.round_trip(voter) for voter in sorted(engine.others & self._guard.linked)}
+        nearest = min(lines.values(), default=0.0)
+        near = [voter for voter, round_trip in lines.items() if not is_clearly_nearer(nearest, round_trip)]
+        return None if len(near) == len(lines) else max(near, key=lambda voter: engine.match_index(voter) or 0)
 
     def step(self, now: float) -> None:
         """Check whether another voter should lead, and continue a transfer that is under way."""
@@ -113,7 +143,7 @@ class Leadership:
             if not engine.is_leader or self._ports.now() > self._transfer.deadline:
                 self._transfer = None
             elif not self._is_campaign_requested:
-                self._is_campaign_requested = engine.request_campaign(self._transfer.target)
+                self._is_campaign_requested = engine.request_campaign(self._successor(self._transfer, now))
 
     def _note_progress(self, now: float) -> None:
         self._progress_index = self._engine.applied

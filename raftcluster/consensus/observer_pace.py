@@ -1,8 +1,13 @@
-"""Decides when a leader sends its log to the members that never vote. This module does no input or output.
+"""Decides when a leader sends its log to the members that no commit needs. This module does no input or output.
 
 No commit needs an observer, but each append costs the leader as much as one to a voter. So observers are left out of
 the rounds for the voters, and get many entries in one append. Only an observer at which a caller waits is served as
-soon as there is something to tell it. This delays messages and changes none, so it has no bearing on safety.
+soon as there is something to tell it.
+
+A voter that is far beyond the nearest majority is served in the same way, at the interval of its heartbeat. On a long
+line with loss, TCP lets only a few packets through in a round trip, however small they are.
+
+All this delays messages and changes none, so it has no bearing on safety.
 """
 
 from __future__ import annotations
@@ -22,6 +27,8 @@ class ObserverPace:
     """Tracks which observers are due for an append. Runs on the tick thread."""
 
     def __init__(self) -> None:
+        self.interval = OBSERVER_SECONDS
+        """A round follows the previous one after this many seconds."""
         self._round_at = float("-inf")
         """At this time all observers are due."""
         self._round_index = 0
@@ -45,9 +52,9 @@ class ObserverPace:
             self._committed_at = now
         # A round takes a while. So it waits for a moment in which no caller does, unless that is long in coming.
         is_quiet = commit_index == last_index and now - self._committed_at >= QUIET_SECONDS
-        round_at = self._round_at if is_quiet else self._round_at + OBSERVER_SECONDS / 2
+        round_at = self._round_at if is_quiet else self._round_at + self.interval / 2
         if now >= round_at or last_index - self._round_index >= OBSERVER_ENTRIES:
-            self._round_at = now + OBSERVER_SECONDS
+            self._round_at = now + self.interval
             self._round_index = last_index
             self._awaited = {each: index for each, index in self._awaited.items() if index > commit_index}
             self._told = dict.fromkeys(observers, commit_index)

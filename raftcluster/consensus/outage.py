@@ -30,7 +30,7 @@ class _Lag:
         is_far = replica.is_fetching or committed - applied > limits.CATCH_UP_ENTRIES
         if applied >= min(self._mark, committed):
             if self._behind_since is not None and not is_far:
-                self._behind_since = self._marked_at if waited >= limits.OUTAGE_SECONDS else None
+                self._behind_since = self._marked_at if waited >= replica.engine.timeouts.outage else None
             self._mark = committed
             self._marked_at = now
         elif self._behind_since is None and (is_far or waited > limits.CALL_SECONDS):
@@ -72,7 +72,7 @@ class OutageWatch:
             self._commit_index = index
             self._committed_at = now
         self._led_at = max(self._led_at, min(heard_at, self._committed_at))
-        if now - self._led_at < limits.OUTAGE_SECONDS:
+        if now - self._led_at < replica.engine.timeouts.outage:
             self.current = None
             self.heard.clear()
             return

@@ -8,9 +8,10 @@ These rules keep the leadership from going to and fro:
 
 * A *distance* is the least round trip that the kernel has seen on a link in the last minutes, at either end. Jitter and
   queues only add to a round trip, and a kernel takes the time even while its process is busy.
-* A voter is nearer only if it is so both by `NEARER_FACTOR` and by `NEARER_SECONDS`.
+* A voter is nearer only if it is so both by `leadership.NEARER_FACTOR` and by `leadership.NEARER_SECONDS`.
 * A voter is not chosen if `leadership` would take the lead from it again: for its clock, its disk, or a missing link.
 * A voter that has lost the leadership, or has failed to take it, is passed over for a time that grows with each loss.
+  A planned stop is no loss: the leader hands over, and then closes its links.
 * Nothing moves while an operator's own transfer is in force.
 """
 
@@ -21,6 +22,7 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
+from raftcluster.consensus.leadership import is_clearly_nearer
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
@@ -34,10 +36,6 @@ FRESH_SECONDS: Final = 3.0
 """A prospect counts for this long after it has arrived."""
 STEADY_SECONDS: Final = 10.0
 """A node is fit once it has run for this long, and gets the leadership once it has been the better place as long."""
-NEARER_FACTOR: Final = 2.0
-"""A leader gives way for distance only if it is at least this many times as far from a majority as its successor."""
-NEARER_SECONDS: Final = 0.010
-"""A leader gives way for distance only if that shortens the round trip to a majority by at least this much."""
 PASS_OVER_SECONDS: Final = (60.0, 600.0, 3600.0, 6 * 3600.0)
 """A voter is passed over for this long after its first, its second, its third, and each further loss of the lead."""
 FORGET_SECONDS: Final = 24 * 3600.0
@@ -76,11 +74,12 @@ class _Prospect(NamedTuple):
     heard_at: float
 
 
-class _Losses(NamedTuple):
-    """Says how often a voter has lost the leadership, and when it last did."""
+class _Loss(NamedTuple):
+    """Describes one loss of the leadership by a voter."""
 
-    number: int
-    last_at: float
+    lost_at: float
+    is_handed_over: bool
+    """This is true if the voter has asked its successor to take over."""
 
 
 class Placement:
@@ -103,8 +102,10 @@ class Placement:
         """At the leader, this maps each voter that is a better place to the time since which it has been one."""
         self._holder: str | None = None
         """This voter has last had the leadership, or was last offered it by this node."""
-        self._losses: dict[str, _Losses] = {}
+        self._losses: dict[str, list[_Loss]] = {}
         """Every node counts the losses, since any of them may lead next."""
+        self._stop_expected_until = -math.inf
+        """Until this time, the last change of the leader may turn out to be part of a planned stop."""
         self._named_at = 0
         rollback_detector.handlers["prospect"] = self._on_prospect
         rollback_detector.on_step.append(self._step)
@@ -116,7 +117,9 @@ class Placement:
             return
         now = replica.ports.now()
         if engine.leader is not None and engine.leader != self._holder:
-            self._change_holder(engine.leader, now)
+            self._change_holder(engine.leader, now, is_handed_over=replica.guard.election.is_handed_over)
+        if now < self._stop_expected_until:
+            self._forgive_planned_stops(now)
         if now < self._next_check_at:
             return
         self._next_check_at = now + CHECK_SECONDS
@@ -134,21 +137,32 @@ class Placement:
 
     # The following methods keep count of who has lost the leadership.
 
-    def _change_holder(self, holder: str, now: float) -> None:
+    def _change_holder(self, holder: str, now: float, *, is_handed_over: bool = False) -> None:
         """Count a loss for the former holder of the leadership, unless an operator has moved it."""
         former = self._holder
         self._holder = holder
         self._better_since = {}
-        self._losses = {voter: each for voter, each in self._losses.items() if now - each.last_at < FORGET_SECONDS}
+        self._losses = {voter: each for voter, each in self._losses.items() if now - each[-1].lost_at < FORGET_SECONDS}
         if former is not None and not self._ports.wishes().is_held:
-            earlier = self._losses[former].number if former in self._losses else 0
-            self._losses[former] = _Losses(earlier + 1, now)
+            earlier = self._losses.get(former, [])[-len(PASS_OVER_SECONDS) :]
+            self._losses[former] = [*earlier, _Loss(now, is_handed_over)]
+            self._stop_expected_until = now + STEADY_SECONDS
+
+    def _forgive_planned_stops(self, now: float) -> None:
+        """Take back the loss of each voter that has just handed over the leadership, and has stopped since."""
+        replica = self._replica
+        for voter in self._losses.keys() - replica.guard.linked - {replica.me}:
+            losses = self._losses[voter]
+            if losses[-1].is_handed_over and now - losses[-1].lost_at < STEADY_SECONDS:
+                losses.pop()
+            if not losses:
+                del self._losses[voter]
 
     def _is_passed_over(self, voter: str, now: float) -> bool:
         losses = self._losses.get(voter)
         if losses is None:
             return False
-        return now - losses.last_at < PASS_OVER_SECONDS[min(losses.number, len(PASS_OVER_SECONDS)) - 1]
+        return now - losses[-1].lost_at < PASS_OVER_SECONDS[min(len(losses), len(PASS_OVER_SECONDS)) - 1]
 
     # The following methods exchange the prospects.
 
@@ -234,7 +248,7 @@ class Placement:
     def _is_clearly_nearer(self, voter: str) -> bool:
         here = self._majority_distance(self._replica.me)
         there = self._majority_distance(voter)
-        return math.isfinite(here) and here >= NEARER_FACTOR * there and here - there >= NEARER_SECONDS
+        return math.isfinite(here) and is_clearly_nearer(there, here)
 
     def _majority_distance(self, voter: str) -> float:
         """Return the seconds in which `voter` could hear from a majority, of which it is one itself."""

@@ -38,11 +38,18 @@ class Ports:
 
     It is added to stamps and reads only, so the clocks that the nodes exchange do not jump.
     """
+    round_trip: Callable[[str], float] = lambda peer: 0.0
+    """Return the seconds of a round trip on the line to a peer, or 0 if they are not known."""
+    has_received: Callable[[str, float], bool] = lambda peer, sent_until: True
+    """Return True once a peer has read all that was sent to it until a past time, and its answers have arrived."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Holds a replica's time-outs, in seconds. `raftcluster.internal.limits` explains the defaults."""
+    """Holds a replica's time-outs on a LAN, in seconds. `timeouts` lengthens them with the distance.
+
+    `raftcluster.internal.limits` explains the defaults.
+    """
 
     heartbeat: float = limits.HEARTBEAT_SECONDS
     """A leader sends each follower a message at least this often."""
@@ -55,7 +62,7 @@ class Timing:
     checkpoint: float = limits.CHECKPOINT_SECONDS
     """At this interval a node writes a checkpoint if one is due, and otherwise only its commit index."""
     resend: float = limits.RESEND_SECONDS
-    """A follower forwards an operation again when it has had no result for this long."""
+    """A follower forwards an operation again when the leader has had it for this long, and there is no result."""
     compare: float = limits.COMPARE_SECONDS
     """The table comparer begins a round this often."""
     quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
@@ -73,7 +80,7 @@ class Bounds:
     append_bytes: int = limits.APPEND_BYTES
     """A message with entries or forwarded operations ends with the one that reaches this size."""
     in_flight: int = limits.ENTRIES_IN_FLIGHT
-    """A leader appends no operations while it has this many entries that it has not applied."""
+    """On a LAN, a leader appends no operations while it has this many entries that it has not applied."""
     pending: int = limits.PENDING_COMMANDS
     """New calls fail while this many commands of this node wait for their results."""
     pending_bytes: int = limits.PENDING_BYTES

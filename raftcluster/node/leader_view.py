@@ -10,13 +10,12 @@ from typing import Final
 
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal import limits
 from raftcluster.membership.tables import ClusterView
 
 log = logging.getLogger("raftcluster.node")
 
 HAND_OVER_SECONDS: Final = 1.0
-"""A leader that closes waits this long for its successor."""
+"""A leader that closes waits this long for its successor, or as long as a transfer takes at its distance."""
 
 
 class LeaderView:
@@ -61,22 +60,25 @@ class LeaderView:
         while time.monotonic() < end:
             self.changed.clear()
             self._runtime.call(lambda replica: replica.leadership.transfer(target))
-            self.changed.wait(limits.ELECTION_MAX_SECONDS)
+            self.changed.wait(self._transfer_seconds(target))
             leader = self.leader()
             has_moved = leader is not None and leader != former
             if has_moved and (target is None or leader == target):
                 return leader
         return None
 
+    def _transfer_seconds(self, target: str | None) -> float:
+        return self._runtime.call(lambda replica: replica.leadership.transfer_seconds(target))
+
     def hand_over(self) -> None:
         """If this node leads, have another one elected before it closes.
 
         That takes milliseconds. Without it, the others would notice the loss only after hundreds of milliseconds.
         """
-        end = time.monotonic() + HAND_OVER_SECONDS
         try:
             if not self._runtime.call(lambda replica: replica.engine.is_leader and replica.leadership.transfer()):
                 return
+            end = time.monotonic() + max(HAND_OVER_SECONDS, self._transfer_seconds(None))
             while time.monotonic() < end and self._runtime.call(lambda replica: replica.engine.is_leader):
                 self.changed.wait(0.01)
                 self.changed.clear()

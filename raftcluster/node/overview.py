@@ -11,6 +11,7 @@ from typing import Any, Final, cast
 
 from raftcluster.consensus.receipts import Receipt
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal import round_trips
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.extensions import Extensions
 from raftcluster.status import ClusterOverview, NodeStatus, OverviewRow, Presence
@@ -19,7 +20,7 @@ from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
 
 OVERVIEW_SECONDS: Final = 1.0
-"""An overview waits this long for the other members, because one that hangs must not hold up the status page."""
+"""On a LAN, an overview waits this long for the members, because one that hangs must not hold up the status page."""
 
 
 _Answer = dict[str, Any]
@@ -47,12 +48,13 @@ class Overview:
         self._is_started = True
 
     def read(self) -> ClusterOverview:
-        """Return the overview. This waits at most `OVERVIEW_SECONDS` for the other members."""
+        """Return the overview. This waits for the other members at most `OVERVIEW_SECONDS`, or longer for far ones."""
         own = self._own()
         links = self._mesh.links()
         status = own["status"]
         asked = [peer for peer, link in links.items() if STATUS in link.hello.get("streams", ())]
-        answers = {status["id"]: own, **self._collect(asked)}
+        seconds = round_trips.for_new_streams(OVERVIEW_SECONDS, (links[peer].line_round_trip for peer in asked))
+        answers = {status["id"]: own, **self._collect(asked, seconds)}
         members: list[OverviewRow] = []
         for row in status["members"]:
             answer = answers.get(row["id"])
@@ -95,12 +97,12 @@ class Overview:
         status = self._status()
         return {**self._extensions.overview_answer(), "status": status, "receipt": self._receipt()}
 
-    def _collect(self, peers: list[str]) -> dict[str, _Answer]:
-        """Ask these peers at the same time, and return the answers that arrive in time."""
+    def _collect(self, peers: list[str], seconds: float) -> dict[str, _Answer]:
+        """Ask these peers at the same time, and return the answers that arrive within `seconds`."""
         with self._lock:
             questions = {peer: self._question(peer) for peer in peers}
             self._questions = questions
-        wait(questions.values(), OVERVIEW_SECONDS)
+        wait(questions.values(), seconds)
         results = {peer: question.result() for peer, question in questions.items() if question.done()}
         return {peer: answer for peer, answer in results.items() if answer}
 

@@ -176,6 +176,8 @@ class Replication:
             flush=self.mesh.flush,
             is_receiving=self.mesh.is_receiving,
             advanced_ms=surroundings.advanced_ms,
+            round_trip=self.mesh.line_round_trip,
+            has_received=self.mesh.has_received,
         )
 
     def _await_snapshot_after_rejoin(self) -> None:

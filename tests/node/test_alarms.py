@@ -351,6 +351,7 @@ def test_a_link_that_flaps_is_one_alarm():
         ({"skews": {"b": 0.0, "c": 0.1}, "time_lag": -864e3}, "clock mx2", "10 days ahead of the members' clocks"),
         ({"unresolved": {"q.invalid": "mx3"}}, "lookup mx2", "q.invalid of member mx3"),
         ({"links": {"a": 0.001, "c": 0.8}}, "link-slow mx2 and mx3", "0.8 s"),
+        ({"links": {"a": 0.001, "c": 0.8}, "lines": {"c": 0.8}}, "link-slow mx2 and mx3", "0.8 s"),
         ({"troubles": {"firewall": "nft\nfails \udcff" + "x" * 5000}}, "firewall mx2", "on mx2: nft fails"),
         ({"troubles": {"tables-differ": "mx1 and mx3"}}, "tables-differ", "mx1 and mx3"),
     ],
@@ -363,6 +364,12 @@ def test_a_condition_that_lasts_is_one_alarm_on_all_nodes(fault, title, words):
         assert all((words in world.text(node)) == bool(expected) for node in NAMES)
         world.faults.clear()
         assert world.run(10) == [f"-{each}" for each in expected]
+
+
+def test_a_member_on_another_continent_is_no_alarm():
+    world = World()
+    world.faults["b"] = {"links": {"a": 0.001, "c": 0.35}, "lines": {"c": 0.33}}
+    assert world.run(60) == []
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -4,6 +4,8 @@ Of each pair, the process with the greater name dials. The two ends learn at dif
 begun or ended, and what an end sends into a dead connection is lost. A new connection replaces the old one at an end
 that has not noticed the break yet. A blocked direction holds back the messages that are under way; they arrive when the
 block is lifted, unless the connection was given up meanwhile.
+
+Processes may be at a distance, on lines that lose packets. A lost packet holds up all that is behind it.
 """
 
 from __future__ import annotations
@@ -24,6 +26,8 @@ NARROW_BYTES: Final = 400
 """Heartbeats and acknowledgements are shorter."""
 FETCH_FAILS: Final = 0.1
 """How often a snapshot's connection cannot be made at all."""
+LEAST_RTO_SECONDS: Final = 0.2
+"""Linux waits this much longer than a round trip before a timer has a lost packet sent again."""
 
 
 class Endpoint(Protocol):
@@ -86,6 +90,9 @@ class Network:
         self._blocked: set[tuple[str, str]] = set()
         self.lag: dict[str, Callable[[], float]] = {}
         """Process -> seconds that its links add at present, in each direction."""
+        self.distances = dict(zip(endpoints, options.distances, strict=False))
+        """Maps a process to its round trip to the middle of the network. Two are the sum of theirs apart."""
+        self.loss = options.loss
         self.narrow: set[tuple[str, str]] = set()
         """(source, target) between which packets of more than `NARROW_BYTES` are lost."""
         self._links: dict[tuple[str, str], Connection] = {}
@@ -113,12 +120,33 @@ class Network:
         if target in connection.stuck:
             return True
         lag = sum(self.lag[end]() for end in (source, target) if end in self.lag)
+        if round_trip := self.round_trip(source, target):
+            lag += round_trip / 2 + self._retransmissions(round_trip)
         arrival = max(connection.last[target], world.time + self._delay(source, target) + lag)
         connection.last[target] = arrival
         connection.bytes[target] += len(payload)
         connection.flights[target].append(Flight(arrival, payload, note))
         self._drain_at(connection, target, arrival)
         return True
+
+    def round_trip(self, one: str, other: str) -> float:
+        """Return the seconds that the distance between two processes adds to a round trip."""
+        return self.distances.get(one, 0.0) + self.distances.get(other, 0.0)
+
+    def _retransmissions(self, round_trip: float) -> float:
+        """Return the seconds by which losses delay a packet.
+
+        TCP notices the first loss when later packets are acknowledged, and the loss of a copy by a timer that doubles.
+        """
+        if self.healing or not self._world.chance(self.loss):
+            return 0.0
+        self._world.counts["lost packets"] += 1
+        seconds = round_trip * self._world.random.uniform(1.25, 2.0)
+        timer = round_trip + LEAST_RTO_SECONDS
+        while self._world.chance(self.loss):
+            seconds += timer
+            timer *= 2
+        return seconds
 
     def _delay(self, source: str, target: str) -> float:
         random, now = self._world.random, self._world.time

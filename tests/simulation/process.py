@@ -128,6 +128,7 @@ class Process:
             boot=lambda: (world.time - self._booted) * self.rate * 1000,
             wall=self.wall,
             random=Random(world.random.getrandbits(64)),
+            round_trip=partial(self.network.round_trip, self.name),
         )
         self.checker.started(self)
         world.rate, world.offset = self.rate, self._offset

@@ -94,6 +94,10 @@ class Options:
     """How many triplets there are."""
     waits: tuple[int, int, int] = (1, 4, 6)
     """Delay, window and life of the greylist, in seconds."""
+    distances: tuple[float, ...] = ()
+    """These are the round trips of the first processes to the middle of the network. The others are in the middle."""
+    loss: float = 0.0
+    """This share of the packets is lost between processes at a distance."""
     link_bytes: int = 1 << 20
     timing: Timing = PROMPT_CHECKPOINTS
     bounds: Bounds = field(default_factory=Bounds)
@@ -383,6 +387,21 @@ def _slow_copy(random: Random) -> Options:
     )
 
 
+def _distance(random: Random) -> Options:
+    """Hosts are near and far, on lines that lose packets, while all usual faults happen and members come and go."""
+    options = _common(random, cut=random.random() < 0.5)
+    return replace(
+        options,
+        spares=1,
+        distances=tuple(random.choice((0.0, 0.0, 0.015, 0.05, 0.14, 0.28)) for _ in range(options.voters + 1)),
+        loss=random.choice((0.0, 0.01, 0.05)),
+        faults=options.faults + ("membership",) * 3,
+        faults_per_second=random.choice((0.3, 1.0)),
+        operations_per_second=8.0,
+        seconds=12.0,
+    )
+
+
 PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "static": _static,
     "snapshot": _snapshot,
@@ -409,6 +428,7 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
     "batches": _batches,
     "quiet": _quiet,
     "slow_copy": _slow_copy,
+    "distance": _distance,
 }
 
 

@@ -65,7 +65,7 @@ DEFECTS = {
     "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), 9, "none of these can follow"),
     "results are forgotten": (Ring, "get", lambda self, ident: None, 0, "several results"),
     "no item comes back": (Queue, "_overdue", lambda self: iter(()), 0, "the queue is not empty"),
-    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 3, "none of these can follow"),
+    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 0, "none of these can follow"),
     "delays are ignored": (Queue, "_Queue__add", _add_without_delay, 1, "none of these can follow"),
     "attempts have no limit": (Queue, "_Queue__is_last_attempt", lambda *_: False, 0, "none of these can follow"),
     "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", 0, "none of these can follow"),

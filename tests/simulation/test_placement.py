@@ -208,3 +208,26 @@ def test_a_preferred_host_that_keeps_crashing_waits_longer_each_time_until_it_is
     assert not sites.comes_to_lead("n2", seconds=min(second_wait, first_wait + MOVE_SECONDS))
     sites.prefer("n2")
     assert sites.comes_to_lead("n2")
+
+
+def test_a_planned_stop_is_no_loss_of_the_leadership():
+    sites = Sites()
+    sites.prefer("n1")
+    for _ in range(2):
+        sites.wait(2)
+        stopping = sites.nodes["n1"]
+        stopping.run(stopping.replica.leadership.transfer)
+        assert sites.comes_to_lead("n2", "n3")
+        stopping.crash()
+        sites.wait(5)
+        stopping.start()
+        assert sites.comes_to_lead("n1")
+
+
+def test_a_leader_that_gives_way_and_keeps_running_is_passed_over():
+    sites = Sites()
+    sites.prefer("n1")
+    sites.wait(2)
+    sites.nodes["n1"].run(sites.nodes["n1"].replica.guard.resign)
+    assert sites.comes_to_lead("n2", "n3")
+    assert not sites.comes_to_lead("n1")

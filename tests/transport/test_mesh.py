@@ -19,9 +19,11 @@ from raftcluster.errors import AddressInUse, Excluded, FrameError, LinkRefused, 
 from raftcluster.internal import limits
 from raftcluster.transport import certificates, connect, handshake, sockets
 from raftcluster.transport.acceptor import Handlers
+from raftcluster.transport.link import line_round_trip
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Address, Down, Message, Peer, Up
 from raftcluster.transport.refusals import Refused
+from raftcluster.transport.sockets import RoundTrips
 from raftcluster.transport.stream import Stream
 from tests.support.helpers import eventually, free_ports, no_more_threads
 from tests.support.hierarchy import Hierarchy
@@ -340,6 +342,33 @@ def test_an_idle_link_stays_up_and_knows_its_round_trip(nodes: Nodes, monkeypatc
         assert info.round_trip is not None and 0 <= info.round_trip < limits.LINK_IDLE_SECONDS
         assert info.age > 2
         assert info.queued == 0
+
+
+def test_a_ping_shows_when_the_peer_has_read_what_was_sent(nodes: Nodes) -> None:
+    a = nodes.start("a")
+    b = nodes.start("b")
+    nodes.introduce()
+    nodes.linked()
+    a.mesh.send("b", {"type": "first"})
+    sent_until = time.monotonic()
+    assert not a.mesh.has_received("b", sent_until)
+    until(lambda: a.mesh.has_received("b", sent_until), "the answer to the ping", a, b)
+    assert b.seen[-1].value == {"type": "first"}
+    assert a.mesh.line_round_trip("b") > 0
+
+
+@pytest.mark.parametrize(
+    ("least", "smoothed", "ping", "expected"),
+    [
+        pytest.param(0.001, 0.040, 2.0, 0.001, id="a busy peer on a LAN"),
+        pytest.param(0.28, 0.29, 0.9, 0.28, id="a ping behind a lost packet"),
+        pytest.param(0.01, 0.27, 0.28, 0.27, id="a route that has become longer"),
+        pytest.param(0.01, 0.5, 0.01, 0.01, id="a queue that has drained"),
+        pytest.param(0.28, 0.28, None, 0.28, id="a new link"),
+    ],
+)
+def test_the_round_trip_of_the_line(least, smoothed, ping, expected) -> None:
+    assert line_round_trip(RoundTrips(least, smoothed), ping) == expected
 
 
 def test_poll_waits_and_wake_ends_it(nodes: Nodes) -> None:

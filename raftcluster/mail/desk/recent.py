@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 from raftcluster import codec
 from raftcluster.errors import FrameError, RaftclusterError, Rejected, Unavailable
 from raftcluster.extension import NodeContext
+from raftcluster.internal import round_trips
 from raftcluster.machine import ReadTables
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.log_search import LogSearch, LogStep
@@ -31,7 +32,7 @@ from raftcluster.transport.stream import Stream
 
 STREAM: Final = "desk"
 DESK_MEMBER_SECONDS: Final = 1.5
-"""A round waits this long for the members. One that is late is asked the same again in the next round."""
+"""On a LAN, a round waits this long for the members. One that is late is asked the same again in the next round."""
 DESK_LOG_ROUNDS: Final = 30
 """One search asks the members this often at most, so that long logs do not put off the scan of the table."""
 
@@ -108,7 +109,8 @@ class RecentMail:
             except RaftclusterError:
                 del steps[member]
 
-        end = time.monotonic() + DESK_MEMBER_SECONDS
+        lines = [link.line_round_trip for member, link in self._links.links().items() if member in stops]
+        end = time.monotonic() + round_trips.for_new_streams(DESK_MEMBER_SECONDS, lines)
         threads = [threading.Thread(target=ask, args=(each,), name="raftcluster-desk", daemon=True) for each in stops]
         for thread in threads:
             thread.start()

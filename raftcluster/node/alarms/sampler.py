@@ -142,6 +142,7 @@ class NodeSampler:
             voters=frozenset(voters),
             leader=replica.engine.leader if replica.has_leader else None,
             links=links,
+            lines={peer: replica.ports.round_trip(peer) for peer in links},
             older=[peer for peer in links if not self._rollback_detector.can_send(peer, "alarms")],
             addresses={peer: sockets.text(each.address) for peer, each in self._mesh.peers.items()},
             peers={peer: each.label for peer, each in self._mesh.peers.items()},
