@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import cache
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from tests.chaos.network import Network
 from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import COMMAND
+from tests.e2e.providers import Providers
 from tests.released.releases import install
 from tests.support.helpers import SEED
 from tests.support.name_server import NameServer
@@ -46,6 +48,13 @@ def hosts() -> Iterator[Hosts]:
 def network(tmp_path: Path) -> Iterator[Network]:
     """Three hosts whose lines can be long, lossy or thin."""
     with Network(3, tmp_path, SEED) as three:
+        yield three
+
+
+@pytest.fixture
+def providers(network: Network, tmp_path: Path) -> Iterator[Providers]:
+    """The nodes of those hosts, which have not formed a cluster yet."""
+    with closing(Providers(network, tmp_path)) as three:
         yield three
 
 
