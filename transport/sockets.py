@@ -6,6 +6,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import select
 import socket
 import sys
 import termios
@@ -204,6 +205,13 @@ def finish_sending(sock: Socket) -> None:
 def unacknowledged(sock: Socket) -> int:
     """Return the number of bytes sent over TCP that the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+def has_ended(sock: Socket, seconds: float) -> bool:
+    """Wait up to `seconds` for the connection to fail or be aborted, and return True if that has happened."""
+    poll = select.poll()
+    poll.register(sock, select.POLLHUP | select.POLLERR)
+    return bool(poll.poll(seconds * 1000))
 
 
 class RoundTrips(NamedTuple):

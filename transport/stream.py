@@ -11,12 +11,15 @@ from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.transport import frames, sockets
+from raftcluster.transport.send_window import SendWindow
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.tls import Channel, PeerCertificate
 
 _READ_BYTES: Final = 64 * limits.KIB
 _LINGER_SECONDS: Final = 0.5
 _LINGER_BYTES: Final = 64 * limits.KIB
+_WINDOW_POLL_SECONDS: Final = 0.002
+"""A full window is looked at again after this long, because the kernel does not signal an acknowledgement."""
 
 
 class Stream:
@@ -46,6 +49,7 @@ class Stream:
         self.decoder = frames.Decoder()
         self.address = sockets.peer_address(sock)
         self._unread: deque[Value] = deque()
+        self._window = SendWindow()
 
     def authenticated(self, certificate: PeerCertificate, label: str = "") -> None:
         """Note that the peer was admitted as the member with this certificate."""
@@ -67,10 +71,13 @@ class Stream:
             self._write(deadline)
 
     def send(self, value: Value, timeout: float = limits.FRAME_SECONDS) -> None:
-        """Send one value within `timeout` seconds. Raises `Unavailable` when the connection is lost or too slow."""
+        """Send one value within `timeout` seconds. Raises `Unavailable` when the connection is lost or too slow.
+
+        It sends no faster than the line carries, so that the cluster's other messages do not wait behind it.
+        """
         try:
             self.channel.write(frames.encode(value))
-            self._write(time.monotonic() + timeout)
+            self._write_paced(time.monotonic() + timeout)
         except OSError as error:
             raise self._lost_error(error) from error
 
@@ -131,8 +138,30 @@ class Stream:
 
     def _write(self, deadline: float) -> None:
         if data := self.channel.drain():
-            self.socket.settimeout(max(0.001, min(deadline, self.ends) - time.monotonic()))
-            self.socket.sendall(data, sockets.NO_SIGNAL)
+            self._send_all(data, deadline)
+
+    def _write_paced(self, deadline: float) -> None:
+        """Do as `_write` does, within the `SendWindow`."""
+        round_trips = sockets.round_trips(self.socket)
+        if round_trips is None:
+            self._write(deadline)
+            return
+        rest = memoryview(self.channel.drain())
+        while rest:
+            now = time.monotonic()
+            if room := self._window.room(now, sockets.unacknowledged(self.socket), round_trips.least):
+                self._send_all(rest[:room], deadline)
+                rest = rest[room:]
+            elif now >= min(deadline, self.ends):
+                raise TimeoutError("too slow")
+            elif sockets.has_ended(self.socket, _WINDOW_POLL_SECONDS):
+                self._send_all(rest, deadline)  # This raises the kernel's reason.
+                return
+
+    def _send_all(self, data: bytes | memoryview, deadline: float) -> None:
+        self.socket.settimeout(max(0.001, min(deadline, self.ends) - time.monotonic()))
+        self.socket.sendall(data, sockets.NO_SIGNAL)
+        self._window.on_written(len(data))
 
     def _read(self, deadline: float) -> bytes:
         left = min(deadline, self.ends) - time.monotonic()
