@@ -52,7 +52,7 @@ from raftcluster.config.rules import (
     weigh,
 )
 from raftcluster.config.typed_settings import TypedSettings, check_required, check_schemas, read_values
-from raftcluster.config.uploads import upload_large
+from raftcluster.config.uploads import Peers, Upload
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
@@ -88,13 +88,21 @@ class Config:
     Any thread may call the methods, but not a callback on the node's tick thread, because they wait.
     """
 
-    def __init__(self, host: Host, local: LocalRows, members: Callable[[], Mapping[str, str]] | None = None) -> None:
+    def __init__(
+        self,
+        host: Host,
+        local: LocalRows,
+        members: Callable[[], Mapping[str, str]] | None = None,
+        peers: Peers | None = None,
+    ) -> None:
         """Build the API for one node.
 
         `local` stores the keys below `local/`, and `close` closes it. `members()` maps members' ids to names.
+        Large values are uploaded at the pace of the `peers`.
         """
         self._host = host
         self._members = members
+        self._peers = peers or Peers()
         self._rows = local
         self._typed = TypedSettings(partial(register_schema, host), partial(read_values, host))
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
@@ -127,6 +135,7 @@ class Config:
             author: Who makes the change, for the history.
             expect_revision: If it is given, the key must be at this revision. 0 means that it must not be set.
             deadline: The longest wait in seconds. By default it is 2, and one more for each 128 KiB that is set.
+                That default leaves out the upload of a large value, which goes on for as long as it advances.
 
         Returns:
             The revision of this change.
@@ -202,9 +211,8 @@ class Config:
         check_deadline(deadline or 0)
         started = time.monotonic()
         wanted, packed = _checked(changes)
-        if deadline is None:
-            deadline = default_deadline(sum(map(len, packed.values())))
-        end = started + deadline
+        end = started + (default_deadline(sum(map(len, packed.values()))) if deadline is None else deadline)
+        upload = Upload(self._host, self._peers, math.inf if deadline is None else end)
         check_note(author, reason)
         conditions = list(conditions)  # An iterator would be empty in the second round.
         while True:
@@ -216,7 +224,10 @@ class Config:
                 self._typed.check(
                     wanted, partial(read_values, self._host), partial(self._read_overrides, end), self._is_member
                 )
-                sent = upload_large(self._host, wanted, packed, len(codec.pack(compared)), end)
+                upload_began = time.monotonic()
+                sent = upload.replace_large(wanted, packed, len(codec.pack(compared)))
+                if deadline is None:
+                    end += time.monotonic() - upload_began
             except Rejected:
                 if not self._is_repetition():
                     raise

@@ -4,6 +4,8 @@ A large value is uploaded in parts, each by a command that may be repeated. It b
 a key to it, and is kept while a version of a key refers to it, also one in the history. A value without references is
 removed `CONFIG_UPLOAD_SECONDS` after its last part, in cluster time.
 
+A part would fill a thin line for too long, so it may itself come in pieces. Its row then grows with each of them.
+
 Tables
     blobs    digest (32) -> the fields of `Blob`
     parts    digest + number (4) -> `limits.CONFIG_PART_BYTES` bytes, or in the last part the rest
@@ -49,7 +51,7 @@ class Blob(NamedTuple):
 
     size: int
     present: int
-    """The number of parts that have arrived."""
+    """The number of parts that have arrived, or begun to."""
     items: int
     """The number of items in the value; 0 until it is complete."""
     references: int
@@ -92,7 +94,25 @@ def add_part(tables: Tables, time: int, digest: Value, size: Value, number: Valu
 
     The last part is refused when all of them do not fit the digest, or are not a packed value.
     """
-    _check_part(digest, size, number, part)
+    _check_part(digest, size, number, part, is_whole=True)
+    return _store_part(tables, time, digest, size, number, part)
+
+
+def add_piece(tables: Tables, time: int, digest: Value, size: Value, number: Value, start: Value, piece: Value) -> bool:
+    """Do as `add_part` does, for the bytes of a part from the offset `start` on.
+
+    A piece is ignored if the bytes before it are missing, as they are when the upload has expired.
+    """
+    _check_part(digest, size, number, piece, is_whole=False)
+    if type(start) is not int or not 0 <= start < start + len(piece) <= _part_length(size, number):
+        raise Rejected(f"malformed piece of part {number} of a value", subject="value")
+    stored = tables.get(PARTS, digest + PART_NUMBER.pack(number)) or b""
+    if start > len(stored):
+        return False
+    return _store_part(tables, time, digest, size, number, stored[:start] + piece + stored[start + len(piece) :])
+
+
+def _store_part(tables: Tables, time: int, digest: bytes, size: int, number: int, part: bytes) -> bool:
     blob = read_blob(tables, digest)
     if blob is None:
         _add_uploading(tables, size)
@@ -103,7 +123,8 @@ def add_part(tables: Tables, time: int, digest: Value, size: Value, number: Valu
         key = digest + PART_NUMBER.pack(number)
         present = blob.present + (tables.get(PARTS, key) is None)
         tables.put(PARTS, key, part)
-        items = _count_items(read_packed(tables, digest), digest) if present == _count_parts(size) else 0
+        packed = read_packed(tables, digest) if present == _count_parts(size) else b""
+        items = _count_items(packed, digest) if len(packed) == size else 0
         blob = blob._replace(present=present, items=items)
     if not blob.references:
         tables.delete(UPLOADS, NUMBER.pack(blob.expires) + digest)
@@ -142,15 +163,18 @@ def sweep(tables: Tables, time: int) -> None:
         _remove(tables, digest)
 
 
-def _check_part(digest: Value, size: Value, number: Value, part: Value) -> None:
+def _check_part(digest: Value, size: Value, number: Value, part: Value, *, is_whole: bool) -> None:
     good = type(digest) is bytes and len(digest) == DIGEST_BYTES and type(part) is bytes
     if not good or type(size) is not int or type(number) is not int or size <= 0:
         raise Rejected("malformed part of a value", subject="value")
     if size > limits.CONFIG_VALUE_BYTES:
         raise ValueTooLarge(f"the value has {size} bytes, more than {limits.CONFIG_VALUE_BYTES}", subject="value")
-    length = min(limits.CONFIG_PART_BYTES, size - number * limits.CONFIG_PART_BYTES)
-    if not 0 <= number < _count_parts(size) or len(part) != length:
+    if not 0 <= number < _count_parts(size) or (is_whole and len(part) != _part_length(size, number)):
         raise Rejected(f"malformed part {number!a:.20} of a value", subject="value")
+
+
+def _part_length(size: int, number: int) -> int:
+    return min(limits.CONFIG_PART_BYTES, size - number * limits.CONFIG_PART_BYTES)
 
 
 def _count_items(packed: bytes, digest: bytes) -> int:

@@ -18,6 +18,7 @@ Commands
     ["transact", [[key, "revision" | "value", expected], ...],
                  [["set", key, value] | ["blob", key, digest] | ["delete", key], ...], author, reason, node] -> revision
     ["part", digest, size, number, bytes]                                           -> whether the value is complete
+    ["piece", digest, size, number, start, bytes]                                   -> whether the value is complete
     ["schema", prefix, version, document]                                           -> version in force
     ["report", node id, node, revision, problem]                                    -> None
 
@@ -59,7 +60,7 @@ from raftcluster.config.rules import (
 from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.feature_gate import GatedMachine
+from raftcluster.internal.feature_gate import FeatureTable, GatedMachine
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machine_parts import NUMBER, STATE, check_counter, check_marker, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
@@ -83,6 +84,9 @@ KEPT: Final = "kept"
 CHANGES: Final = "changes"
 SCHEMAS: Final = "schemas"
 REPORTS: Final = "reports"
+
+PIECES_FEATURE: Final = "raftcluster.config-pieces"
+FEATURES: Final = FeatureTable({PIECES_FEATURE: ["config command piece"]})
 
 PLAIN, DELETED, BLOB = range(3)
 """Kinds of versions."""
@@ -163,6 +167,7 @@ class ConfigMachine(GatedMachine):
 
     name = NAME
     schema = 3
+    features = FEATURES
     _has_methods = True
     tables = (
         VALUES, HISTORY, KEPT, CHANGES, blobs.BLOBS, blobs.PARTS, blobs.UPLOADS, SCHEMAS, REPORTS, STATE
@@ -179,6 +184,8 @@ class ConfigMachine(GatedMachine):
                 return _transact(tables, time, conditions, changes, author, reason, node)
             case ["part", digest, size, number, part]:
                 return blobs.add_part(tables, time, digest, size, number, part)
+            case ["piece", digest, size, number, start, piece]:
+                return blobs.add_piece(tables, time, digest, size, number, start, piece)
             case ["schema", prefix, version, document]:
                 return _register(tables, prefix, version, document)
             case ["report", str(node_id), str(node), int(revision), str(problem)]:

@@ -21,6 +21,7 @@ from raftcluster.calls.results import (
 )
 from raftcluster.codec import Value, pack
 from raftcluster.config.api import Config, default_deadline
+from raftcluster.config.limits import CONFIG_INLINE_BYTES
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.reconciler import Versions, read_changed
 from raftcluster.config.registration import register_schema
@@ -109,7 +110,9 @@ class RemoteConfig(ApiPart):
                 raise
         if arguments.get("deadline") is None and self._client.timeout is None:
             with suppress(TypeError, ValueError, OverflowError):  # Such arguments are refused when they are sent.
-                return {**arguments, "deadline": default_deadline(len(pack(arguments))) / NODE_SHARE}
+                size = len(pack(arguments))
+                if size <= CONFIG_INLINE_BYTES:  # Only the node sees whether the upload of a larger value advances.
+                    return {**arguments, "deadline": default_deadline(size) / NODE_SHARE}
         return preparation.with_time_left(arguments)
 
     get, aget = CALLS.call("config.get", Config.get, has_default=True, right="change")

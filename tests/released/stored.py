@@ -211,6 +211,7 @@ def _use_features(node: Node, folder: Path) -> None:
     node.members.invite("web1", observer=True, reason="makes reports", author="bert")
     node.members.enable_feature("raftcluster.batches", deadline=60)  # `stored_service` has the objects that use it.
     node.members.enable_feature("raftcluster.pinned-commands", deadline=60)  # It stores nothing but its name.
+    node.members.enable_feature("raftcluster.config-pieces", deadline=60)  # Pieces leave the same rows as parts.
     assert node.propose(Tally.name, "pears") == 1
 
 

@@ -163,6 +163,7 @@ def last_result(*proposed: tuple[str, Any]) -> Any:
 USES = {
     "cluster command mark": ["mark"],
     "cluster command product": attributed(["product", "gateway"], *ORIGIN),
+    "config command piece": ["piece", bytes(32), 10, 0, 0, b"x"],
     "config command set": ["set", "a", 1, *ORIGIN, None],
     "greylist command configure": ["configure", {"delay": 99}, "", "", None, "mx1"],
     "greylist setting training": ["settings", {"training": True}, "", "", None, "mx1"],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftcluster.assembly.operations import load_mail
+from raftcluster.config.machine import FEATURES as CONFIG_FEATURES
 from raftcluster.events.catalogue import CATALOGUE
 from raftcluster.internal.feature_gate import CORE_FEATURES
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -12,7 +13,7 @@ from raftcluster.mail.quarantine.features import FEATURES as QUARANTINE_FEATURES
 from raftcluster.node.audit_log import CORE_TRAILS
 from raftcluster.server import admin, api
 
-FEATURE_TABLES = (GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
+FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
 ADDITIONS = {feature: additions for table in FEATURE_TABLES for feature, additions in table.additions.items()}
 FEATURE_OF = {addition: feature for table in FEATURE_TABLES for addition, feature in table.feature_of.items()}
 FEATURES = tuple(ADDITIONS)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import count, islice
@@ -18,16 +19,17 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, read_limited, to_text
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.upload_pace import UploadPace
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.file_syntax import ABOUT, Entries, SkippedLine, guess_about, parse
-from raftcluster.mail.greylist.lists.file_tables import FilePart, check_name
+from raftcluster.mail.greylist.lists.file_tables import LIST_FILE_PARTS, FilePart, check_name
 from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
 
 LIST_FILE_LINES: Final = 4 * limits.LIST_FILES_ENTRIES
 """A list file may have this many lines, including comments and empty lines."""
 LIST_PART_BYTES: Final = 192 * KIB
-"""A part of a list file ends with the entry that exceeds this size, so that the part fits an operation."""
+"""A part of a list file ends at the latest with the entry that exceeds this size, so that it fits an operation."""
 
 
 Lists = Any
@@ -149,8 +151,11 @@ def replace(lists: Lists, name: str, previous: str, before: Entries, after: Entr
 
 def _put(lists: Lists, name: str, previous: str, after: Entries, changes: Value, author: str, reason: str) -> int:
     version = secrets.token_hex(16) if after else ""
-    for number, part in enumerate(_parts(after)):
+    pace = UploadPace(LIST_PART_BYTES)
+    for number, (part, size) in enumerate(_parts(after, pace)):
+        began = time.monotonic()
         lists.put_part(version, number, list(part))
+        pace.on_step(size, time.monotonic() - began)
     return int(lists.put_file(name, previous, version, changes, author=author, reason=reason or f"file {name}"))
 
 
@@ -172,22 +177,25 @@ def _change(what: str, entries: Entries) -> list[Value]:
     return [what, [[effect, kind, pattern, comment] for (_, kind, pattern), (effect, comment) in first], len(entries)]
 
 
-def _parts(entries: Entries) -> Iterator[FilePart]:
+def _parts(entries: Entries, pace: UploadPace) -> Iterator[tuple[FilePart, int]]:
+    """Yield each part with its size, which follows `pace` as far as the limit on the number of parts allows."""
     groups: defaultdict[tuple[str, str], dict[str, str]] = defaultdict(dict)
     for (_, kind, pattern), (effect, comment) in entries.items():
         groups[effect, kind][pattern] = comment
+    total = sum(len("".join([*each, *each.values()]).encode()) + 2 * len(each) for each in groups.values())
+    least_size = min(total // (LIST_FILE_PARTS - len(groups)), LIST_PART_BYTES)  # Each group ends with a shorter part.
     for (effect, kind), comments in groups.items():
         part = FilePart(effect, kind, [], [])
         size = 0
         for pattern, comment in comments.items():
-            if size > LIST_PART_BYTES:
-                yield part
+            if size > pace.size and size > least_size:
+                yield part, size
                 part = FilePart(effect, kind, [], [])
                 size = 0
             part.patterns.append(pattern)
             part.comments.append(comment)
             size += len((pattern + comment).encode()) + 2
-        yield part
+        yield part, size
 
 
 def _read(path: Path) -> str:

@@ -1,0 +1,134 @@
+"""Large values leave room on a thin line, and fail only when they stall. The clock is simulated."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from hashlib import sha256
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftcluster import codec
+from raftcluster.config import api, limits, uploads
+from raftcluster.config.api import Config
+from raftcluster.config.blobs import parts_of
+from raftcluster.config.machine import ConfigMachine
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from tests.support.local_host import LocalHost, MemoryRows
+
+VALUE = random.Random(1).randbytes(700_000)
+
+
+class Line(LocalHost):
+    """A host whose commands cross a line, either before their commit or, to a member that is not needed, after it."""
+
+    def __init__(self, bytes_per_second: float, round_trip: float, *, is_needed: bool = True) -> None:
+        super().__init__([ConfigMachine()])
+        self.bytes_per_second = bytes_per_second
+        self.round_trip = round_trip
+        self.is_needed = is_needed
+        self.has_old_member = False
+        self.seconds = 0.0
+        self.free_at = 0.0
+        self.longest_queue = 0.0
+        self.verbs: list[str] = []
+        self.requested: list[str] = []
+
+    def monotonic(self) -> float:
+        return self.seconds
+
+    def propose(self, machine: str, command: Any, *, id: bytes | None = None, deadline: float = 2.0) -> Any:
+        self.verbs.append(command[0])
+        self.free_at = max(self.free_at, self.seconds) + len(codec.pack(command)) / self.bytes_per_second
+        self.longest_queue = max(self.longest_queue, self.free_at - self.seconds)
+        if self.is_needed:
+            self.wait(deadline)
+            if self.seconds < self.free_at:
+                raise OutcomeUnknown("no answer")
+        return super().propose(machine, command, id=id)
+
+    def wait(self, deadline: float) -> None:
+        self.seconds = min(max(self.free_at, self.seconds) + self.round_trip, self.seconds + deadline)
+
+    def enable_feature(self, name: str, deadline: float) -> None:
+        self.requested.append(name)
+        if self.has_old_member:
+            raise Rejected("a member lacks the feature")
+
+
+@contextmanager
+def config_on(line: Line) -> Iterator[Config]:
+    peers = uploads.Peers(lambda: line.round_trip, line.wait, line.enable_feature)
+    with pytest.MonkeyPatch.context() as patch, closing(Config(line, MemoryRows(), peers=peers)) as config:
+        patch.setattr(api, "time", line)
+        patch.setattr(uploads, "time", line)
+        yield config
+
+
+@given(st.integers(60_000, 3_000_000), st.floats(0.005, 0.3), st.booleans())
+@settings(max_examples=30)
+def test_a_value_is_stored_and_never_fills_a_line_for_long(rate: int, round_trip: float, is_needed: bool) -> None:
+    line = Line(rate, round_trip, is_needed=is_needed)
+    with config_on(line) as config:
+        config.set("table", VALUE)
+        assert config.get("table") == VALUE
+    assert line.longest_queue < 0.35
+
+
+@pytest.mark.parametrize(("round_trip", "deadline"), [(0.0003, None), (0.1, 2.0)])
+def test_a_local_network_and_a_short_deadline_get_whole_parts(round_trip: float, deadline: float | None) -> None:
+    line = Line(1e8, round_trip)
+    with config_on(line) as config:
+        config.set("table", VALUE, deadline=deadline)
+    assert line.verbs == ["part"] * 6 + ["transact"]
+    assert line.requested == []
+
+
+def test_beside_an_earlier_release_each_part_is_sent_once_however_slowly() -> None:
+    line = Line(30_000, 0.03)
+    line.has_old_member = True
+    with config_on(line) as config:
+        config.set("table", VALUE)
+    assert line.verbs == ["part"] * 6 + ["transact"]
+    assert len(line.requested) == 1
+
+
+@pytest.mark.parametrize(("rate", "deadline", "seconds"), [(1, None, 10), (10_000, 40, 40)])
+def test_an_upload_ends_when_it_stalls_or_at_its_deadline(rate: int, deadline: float | None, seconds: int) -> None:
+    line = Line(rate, 0.03)
+    with config_on(line) as config, pytest.raises(Unavailable, match="large value"):
+        config.set("table", VALUE, deadline=deadline)
+    assert line.seconds == pytest.approx(seconds)
+
+
+@given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 4), st.integers(1, 10))), st.integers(1, 10))
+def test_pieces_leave_the_same_tables_as_parts_after_any_stray_ones(strays: list[Any], step: int) -> None:
+    packed = codec.pack(bytes(range(23)))
+    value = [sha256(packed).digest(), len(packed)]
+    whole = LocalHost([ConfigMachine()])
+    pieced = LocalHost([ConfigMachine()])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(limits, "CONFIG_PART_BYTES", 10)
+        parts = parts_of(packed)
+        for number, start, length in strays:
+            pieced.propose("config", ["piece", *value, number, start, parts[number][start : start + length]])
+        for number, part in enumerate(parts):
+            whole.propose("config", ["part", *value, number, part])
+            for start in range(0, len(part), step):
+                pieced.propose("config", ["piece", *value, number, start, part[start : start + step]])
+    assert pieced.tables["config"].image() == whole.tables["config"].image()
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [[0, -1, b"x"], [0, 0, b""], [0, 5, b"x" * 6], [0, False, b"x"], [1, 0, b"x"], [0, 0, "x"], [0, 0, b"x" * 10]],
+)
+def test_a_malformed_piece_is_rejected_and_leaves_no_trace(rest: list[Any]) -> None:
+    host = LocalHost([ConfigMachine()])
+    with pytest.raises(Rejected):
+        host.propose("config", ["piece", bytes(32), 10, *rest])
+    assert not any(host.tables["config"].rows.values())
