@@ -63,6 +63,7 @@ def firewall_reconciler(
             former=_former_hosts(directory) | {given_up for given_up, _ in given_up_members(facts, view).values()},
             moved=frozenset(current_hosts - recorded_hosts),
             listed=frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
+            joined_from=_joined_from(others, invitations),
         )
 
     _, port = facts["listen"]
@@ -103,6 +104,13 @@ def _invited_hosts(view: ClusterView, invitations: Iterable[Invitation]) -> dict
         for source in invitation.addresses or [invitation.name]:
             invited[source] = max(invited.get(source, 0), seconds_left)
     return invited
+
+
+def _joined_from(members: Iterable[Member], invitations: Iterable[Invitation]) -> dict[str, Iterable[str]]:
+    """Return the addresses of the last invitation that each member has used, by the member's id."""
+    used = [each for each in invitations if each.used_by is not None and not each.revoked]
+    by_name = {each.name: each.addresses for each in sorted(used, key=lambda each: each.expires)}
+    return {each.node_id: by_name[each.name] for each in members if each.name in by_name}
 
 
 def _former_hosts(directory: DataDirectory) -> frozenset[str]:

@@ -162,7 +162,10 @@ class Replication:
         identity = self.keystore.identity(trust.presented)
         roots = self.keystore.roots(trust.trusted)
         host, port = facts["listen"]
-        return Mesh(identity, roots, (host, port), self.hello, can_reach=surroundings.can_reach)
+        advertised_host, _ = facts["advertise"]
+        return Mesh(
+            identity, roots, (host, port), self.hello, advertised_host=advertised_host, can_reach=surroundings.can_reach
+        )
 
     def _make_ports(self, surroundings: Surroundings) -> Ports:
         return Ports(

@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.hosts import LINK, Hosts
 from tests.e2e.node import PORT, RaftNode, settle
 from tests.support.helpers import eventually
@@ -22,6 +24,45 @@ def root(hosts: Hosts, number: int, *words: str) -> str:
     done = hosts.run(number, *words)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+@pytest.mark.long
+def test_a_floating_address_and_new_connections_that_fail_beside_the_link(hosts: Hosts, tmp_path: Path) -> None:
+    first, second = nodes = [RaftNode(hosts, number, tmp_path) for number in (1, 2)]
+    fixed = hosts.address(2)
+    floating = "10.77.0.12"
+    root(hosts, 2, "ip", "address", "add", f"{floating}/24", "dev", LINK)
+
+    def drop_new_connections(*sources: str) -> None:
+        rule = f"ip saddr {{ {', '.join(sources)} }} tcp dport {PORT} tcp flags syn / syn,ack drop"
+        root(hosts, 2, "nft", "flush chain ip provider out")
+        root(hosts, 2, "nft", f"add rule ip provider out {rule}")
+
+    def link_alarm() -> str:
+        return str(second.asked("status")["alarms"].get("link-down", ""))
+
+    try:
+        first.init()
+        first.serve()
+        token = first.said("invite", "mx2", "--address", fixed)
+        second.said("join", first.address, "--node", "mx2", "--advertise", f"{floating}:{PORT}", stdin=token)
+        eventually(
+            lambda: {fixed, floating} <= {*first.asked("status")["firewall"]["members"]},
+            what="both addresses are admitted for good, before any link has shown them",
+        )
+        second.serve()
+        settle(each.directory for each in nodes)
+
+        root(hosts, 2, "nft", "table ip provider { chain out { type filter hook postrouting priority 0; }; }")
+        drop_new_connections(fixed, floating)
+        second.command("verify")
+        assert f"to mx1 at {first.address} from {floating} or {fixed}: timed out" in eventually(link_alarm, 60)
+
+        drop_new_connections(fixed)
+        eventually(lambda: not link_alarm(), 60, "the node connects from its floating address")
+    finally:
+        for node in nodes:
+            node.stop()
 
 
 def test_second_addresses_nat_and_the_table_of_a_former_node(hosts: Hosts, tmp_path: Path) -> None:

@@ -556,3 +556,13 @@ def test_only_a_certain_obstacle_for_the_members_ip_version_is_an_alarm(fixture:
     fixture.wanted = WantedRules({"n2": "2001:db8::2"})
     fixture.reconciler.step()
     assert "ip6tables -I" in fixture.reconciler.troubles()["firewall-foreign"]
+
+
+def test_the_address_of_an_invitation_is_admitted_for_as_long_as_its_member() -> None:
+    known = MemberAddresses()
+    members = {"id2": "192.0.2.2"}
+    known.update(members, {}, lambda name: (), {"id2": ["192.0.2.9"]})
+    known.update(members, {"id2": "192.0.2.2"}, lambda name: ())
+    assert known.addresses() == {"192.0.2.2", "192.0.2.9"}
+    known.update({}, {}, lambda name: ())
+    assert not known.addresses()

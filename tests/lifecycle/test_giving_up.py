@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -27,8 +27,10 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let no message arrive from another host, as on a very slow line."""
 
-    def download(copies: Copies, peer: str, contents: object, on_failure: partial[None]) -> list[tuple[str, bytes]]:
-        on_failure()
+    def download(
+        copies: Copies, peer: str, contents: object, on_failure: Callable[[Unavailable], None]
+    ) -> list[tuple[str, bytes]]:
+        on_failure(Unavailable("the line is too slow", subject=peer))
         return []
 
     monkeypatch.setattr(Copies, "_download", download)

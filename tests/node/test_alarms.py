@@ -118,6 +118,20 @@ def test_a_rolling_restart_neither_raises_nor_repeats_nor_ends_an_alarm(fault):
     assert world.run(20) == []
 
 
+def test_new_connections_that_fail_beside_a_link_are_an_alarm_only_while_that_lasts():
+    world = World()
+    fault = {"failed_streams": {"b": "mx2 at mx2:9777 from 192.0.2.1: timed out"}}
+    world.faults["a"] = fault
+    assert world.run(limits.LINK_IDLE_SECONDS + limits.HANDSHAKE_SECONDS) == []
+    world.faults.clear()
+    assert world.run(20) == []
+    world.faults["a"] = fault
+    assert world.run(20) == ["+link-down mx1 and mx2"]
+    assert all("mx2:9777 from 192.0.2.1" in world.text(node) for node in NAMES)
+    world.faults.clear()
+    assert world.run(5) == ["-link-down mx1 and mx2"]
+
+
 def test_the_last_node_announces_without_a_quorum():
     world = World()
     world.up = {"c"}

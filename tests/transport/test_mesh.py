@@ -446,6 +446,24 @@ def test_a_stream_to_who_is_away_is_unavailable(nodes: Nodes) -> None:
         b.mesh.open_stream("a", handshake.SNAPSHOT)
 
 
+def test_a_stream_that_fails_beside_a_link_is_remembered_until_one_gets_through(nodes: Nodes) -> None:
+    nodes.start("a")
+    b = nodes.start("b")
+    nodes.introduce()
+    nodes.linked()
+    with socket.socket() as closed:
+        closed.bind(LOOPBACK)
+        host, port = closed.getsockname()
+        nodes.introduce(a=(host, port))
+        with pytest.raises(Unavailable):
+            b.mesh.open_stream("a", handshake.SNAPSHOT)
+    assert b.mesh.failed_streams()["a"].startswith(f"a at {host}:{port} from {host}: ")
+    nodes.introduce()
+    with pytest.raises(LinkRefused, match="not served here"):
+        b.mesh.open_stream("a", handshake.SNAPSHOT)
+    assert b.mesh.failed_streams() == {}
+
+
 def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STREAMS", 1)
     nodes.start("a", Tables(0).handlers)

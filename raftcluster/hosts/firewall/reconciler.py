@@ -6,9 +6,10 @@ table cannot be maintained, the node goes on with an alarm and an event, since m
 case.
 
 The table is created from the stored addresses before the node listens, and every change is one transaction. So the port
-is never open to all. A member may come from its advertised address and, behind a router, from the address of its links.
-Both are stored, so that a failing name server does not lock members out. A member that comes from any other address is
-blocked. After 15 seconds its alarm `alone` names the command that admits it, `raftcluster members move`.
+is never open to all. A member may come from its advertised address and, as behind a router, from the addresses of its
+invitation and of its links. All are stored, so that a failing name server does not lock members out. A member that
+comes from any other address is blocked. After 15 seconds its alarm `alone` names the command that admits it,
+`raftcluster members move`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
+from types import MappingProxyType
 from typing import Any, Final
 
 from raftcluster.errors import Refusal, Unavailable
@@ -66,6 +68,8 @@ class WantedRules:
     """New places of members whose change of address is not committed yet."""
     listed: frozenset[str] = frozenset()
     """Hosts that may ask to join with the shared secret."""
+    joined_from: Mapping[str, Iterable[str]] = field(default_factory=dict)
+    """Maps the id of a member to the addresses of the invitation that it has used, while the cluster has that."""
 
 
 class FirewallReconciler(Background):
@@ -138,7 +142,7 @@ class FirewallReconciler(Background):
             # A node that has just joined learns nothing newer before a member links to it.
             wanted = self._prepared
         with self._lock:
-            if self._known.update(wanted.members, wanted.links, self._resolve):
+            if self._known.update(wanted.members, wanted.links, self._resolve, wanted.joined_from):
                 self._directory.write(FILE, json.dumps(asdict(self._known)).encode())
             table = self._wanted_table(wanted)
             if self._closed.is_set():  # the table may have been removed for good during the name lookups
@@ -254,11 +258,21 @@ class MemberAddresses:
     def addresses(self) -> frozenset[str]:
         return frozenset(each for addresses in (*self.named.values(), *self.seen.values()) for each in addresses)
 
-    def update(self, members: Mapping[str, str], links: Mapping[str, str], resolve: Resolve) -> bool:
+    def update(
+        self,
+        members: Mapping[str, str],
+        links: Mapping[str, str],
+        resolve: Resolve,
+        joined_from: Mapping[str, Iterable[str]] = MappingProxyType({}),
+    ) -> bool:
         """Return true if anything changed. `members`: node id -> host; `links`: node id -> address of its link."""
         before = self.named, self.seen
         self.named = {node: addresses_of(host, resolve) or self.named.get(node, []) for node, host in members.items()}
         self.seen = {node: addresses for node, addresses in self.seen.items() if node in members}
+        # A link that this node has dialled does not show from where the member connects, but its invitation does.
+        for node in (joined_from.keys() & members.keys()) - self.seen.keys():
+            invited = {each for host in joined_from[node] for each in addresses_of(host, resolve)}
+            self.seen[node] = sorted(invited.difference(self.named[node]))[:LINKS]
         for node, address in links.items():
             if node in members and address not in self.named[node]:
                 others = [each for each in self.seen.get(node, []) if each != address]

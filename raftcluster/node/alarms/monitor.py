@@ -56,6 +56,8 @@ LOOKUP_SECONDS: Final = 60.0
 """The host names of the peers are looked up at this interval while all is well."""
 LOOKUP_AGAIN_SECONDS: Final = 3.0
 """They are looked up at this interval while a name, this host's address or a link to a voter is missing."""
+STREAM_AGAIN_SECONDS: Final = 3.0
+"""A stream that could not be opened to a linked peer is tried again at this interval, until it opens."""
 
 
 class AlarmMonitor(Background):
@@ -101,6 +103,7 @@ class AlarmMonitor(Background):
         self._stepped_at = time.monotonic()
         """The last step that ran to its end began at this time."""
         self._looked_up = -math.inf
+        self._tried_streams = -math.inf
         self._jobs: dict[str, BackgroundTask] = {}
         """Holds the last thread of each kind of work that may wait."""
         rollback_detector.handlers["alarms"] = self._on_message
@@ -198,7 +201,7 @@ class AlarmMonitor(Background):
             self._record("alarm-raised", code=alarm.code, subject=alarm.subject, level=alarm.level, text=str(alarm))
 
     def _begin_jobs(self, now: float, sample: NodeSample) -> None:
-        """Begin whatever is due of the work that may wait: commands, saving, notifications and look-ups."""
+        """Begin whatever is due of the work that may wait: commands, saving, notifications, look-ups and dials."""
         tracker = self._tracker
         if self._command and self._announced:
             self._begin("command", partial(self._run_commands, self._command))
@@ -219,6 +222,11 @@ class AlarmMonitor(Background):
         if now - self._looked_up >= interval:
             self._looked_up = now
             self._begin("lookup", self._sampler.look_up)
+
+        if now - self._tried_streams >= STREAM_AGAIN_SECONDS:
+            self._tried_streams = now
+            for peer in sample.failed_streams:
+                self._begin(f"dial-{peer}", partial(self._sampler.try_stream, peer))
 
     def _send_reports(self, now: float, sample: NodeSample) -> None:
         """Send each linked peer its message if that has changed, or if it is time for a sign of life."""

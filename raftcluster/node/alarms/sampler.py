@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.launcher import Launcher
 from raftcluster.membership.advice import MemberStanding
@@ -20,11 +22,13 @@ from raftcluster.node.alarms.disk_watch import DiskWatch
 from raftcluster.node.alarms.log_ends import LogEnds
 from raftcluster.node.alarms.own_address import OwnAddress
 from raftcluster.node.alarms.state_age import StateAge
+from raftcluster.node.arbiter import ARBITER
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.membership import NodeMembership
 from raftcluster.node.status import match_indexes
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import validity
+from raftcluster.transport.handshake import STATUS
 from raftcluster.transport.mesh import Mesh
 
 JOINING_SECONDS: Final = 600.0
@@ -100,6 +104,11 @@ class NodeSampler:
         self._unresolved = {host: name for host, name in members.items() if not sockets.addresses(host)}
         self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())
 
+    def try_stream(self, peer: str) -> None:
+        """Open a stream to a peer and close it, so that later samples know if that works. This waits for the peer."""
+        with suppress(RaftclusterError):
+            self._mesh.open_stream(peer, STATUS).close()
+
     def _certificate_days(self, view: ClusterView) -> float | None:
         """Return the calendar days until the first certificate expires, or None if there are no certificates yet."""
         if view.active is None:
@@ -163,6 +172,7 @@ class NodeSampler:
             away=away,
             endorsers=frozenset(view.head.content().voters if view.head else ()),
             refusals=self._refusals(standings),
+            failed_streams=self._failed_streams(),
             standings=standings,
             prevailing=self._membership.prevailing(),
             outsiders=self._membership.outsiders(),
@@ -184,6 +194,11 @@ class NodeSampler:
         same_cluster = (MemberStanding.OUTSIDE, MemberStanding.FORKED)
         renewed = {member: each for member, each in answers.items() if each not in same_cluster}
         return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
+
+    def _failed_streams(self) -> dict[str, str]:
+        """Return why new connections to linked peers fail. An arbiter need not accept any, as behind NAT."""
+        needed = {peer for peer, link in self._mesh.links().items() if not link.hello.get(ARBITER)}
+        return {peer: failure for peer, failure in self._mesh.failed_streams().items() if peer in needed}
 
     def _refusals(self, standings: Mapping[str, MemberStanding]) -> dict[str, str]:
         """Return why members that run have no link, by their ids."""

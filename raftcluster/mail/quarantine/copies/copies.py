@@ -180,14 +180,21 @@ class Copies(Background):
             self._damaged.remove([ident])
             return io.BytesIO(own)
         silent = self._members().keys() - {self._host.id, *self.processes()}
+        failures: list[RaftclusterError] = []
         for peer in self.sources():
-            for _, message in self._download(peer, [content], on_failure=partial(silent.add, peer)):
+            for _, message in self._download(peer, [content], on_failure=failures.append):
                 with suppress(RaftclusterError):  # A full store does not prevent a release.
                     self._put(ident, message)
                 return io.BytesIO(message)
         if own is not None:
             self._damaged.add([ident])
             return io.BytesIO(own)  # The caller reports the damage.
+        if failures:
+            raise Unavailable(
+                f"the message is neither on this host nor on a member that answers: {failures[0].message}",
+                subject=ident,
+                remedy="try again; if this lasts, follow raftcluster status",
+            )
         if silent:
             raise Unavailable(
                 "the message is neither on this host nor on a member that answers",
@@ -477,7 +484,8 @@ class Copies(Background):
         linked = self.processes()
         for peer in self.sources():
             if peer not in failed and lacking:
-                for ident, message in self._download(peer, list(lacking.values()), partial(failed.add, peer)):
+                failures: list[RaftclusterError] = []
+                for ident, message in self._download(peer, list(lacking.values()), failures.append):
                     try:
                         self._put(ident, message)
                     except RaftclusterError:
@@ -487,6 +495,8 @@ class Copies(Background):
                         return
                     del lacking[ident]
                     self._note_arrival(ident)
+                if failures:
+                    failed.add(peer)
         failed.update(peer for peer, _ in linked.items() ^ self.processes().items())  # It may not have been asked.
         if not failed:
             self._note_absence(list(lacking), linked)
@@ -532,7 +542,7 @@ class Copies(Background):
                 self._streams.discard(stream)
 
     def _download(
-        self, peer: str, contents: Sequence[Content], on_failure: Callable[[], None]
+        self, peer: str, contents: Sequence[Content], on_failure: Callable[[RaftclusterError], None]
     ) -> Iterator[tuple[str, bytes]]:
         """Id and bytes of those messages of which the member has an intact copy."""
         try:
@@ -545,7 +555,7 @@ class Copies(Background):
                         log.warning("%s has a damaged copy of message %s", stream.label, content.reference)
         except RaftclusterError as error:
             log.debug("no messages from %s: %s", self._links.label(peer), error)
-            on_failure()
+            on_failure(error)
 
     def _put(self, ident: str, message: bytes) -> None:
         try:
