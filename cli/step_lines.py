@@ -22,12 +22,21 @@ def step_lines(step: NextStep) -> list[str]:
 def _alternative_lines(alternative: AlternativeRow) -> Iterator[str]:
     indent = ""
     if conditions := alternative["conditions"]:
-        yield f"if {', and '.join(each['text'] for each in conditions)}:"
+        yield f"if {', and '.join(_condition_texts(conditions))}:"
         indent = "  "
     for command in alternative["commands"]:
         yield indent + _command_line(command)
     if loss := alternative["loss"]:
         yield f"{indent}this loses {loss['text']}"
+
+
+def _condition_texts(conditions: Sequence[ConditionRow]) -> list[str]:
+    """Return the texts of the conditions, with one text for all hosts that must be lost."""
+    gone = [each["host"] for each in conditions if each["code"] == "gone"]
+    if len(gone) < 2:
+        return [each["text"] for each in conditions]
+    others = [each["text"] for each in conditions if each["code"] != "gone"]
+    return [f"each of {', '.join(gone)} or its data is lost for good", *others]
 
 
 def _command_line(command: CommandRow) -> str:

@@ -72,7 +72,7 @@ class ConditionRow(TypedDict):
     """The condition is about this host. It is empty if the condition is about none."""
     text: str
     members: NotRequired[list[str]]
-    """These are the members that `host` knows. Only the conditions `later-host` and `no-later-host` have this key."""
+    """The condition is about hosts other than these members. Only `later-host` and `no-later-host` have this key."""
 
 
 class CommandRow(TypedDict):

@@ -12,6 +12,9 @@ from typing import Final, NamedTuple
 
 from raftcluster.status import AlternativeRow, CommandRow, ConditionCode, ConditionRow, LossRow, NextStep, StepAction
 
+NAMES_SHOWN: Final = 5
+"""A text about many hosts names this many of them."""
+
 _CONDITIONS: Final[dict[ConditionCode, str]] = {
     "stopped": "the node of {host} is stopped",
     "not-stopped": "the node of {host} runs, or does not start",
@@ -22,7 +25,7 @@ _CONDITIONS: Final[dict[ConditionCode, str]] = {
     "unlisted": "raftcluster status on {host} does not list {asked}",
     "points-back": "raftcluster status on {host} has a leader, misses no voter but {asked}, and only points back to it",
     "keep": "you choose to keep the data of {host}",
-    "later-host": "the cluster has a host other than {members} (called MEMBER here)",
+    "later-host": "the cluster still has a host other than {members} (called MEMBER here)",
     "no-later-host": "the cluster has no host other than {members}",
     "no-member": "no member with the cluster's data is left",
     "other-host": "a host that is no member any more still runs with the cluster's data",
@@ -44,9 +47,12 @@ class Condition(NamedTuple):
     """This is the host that gives the advice, if the words need it. Other members show them in their alarms, too."""
     members: Sequence[str] = ()
     """These are the members that `host` knows, if the condition needs them. A stopped host shows them nowhere else."""
+    summary: str = ""
+    """If this is given, it stands in the text in place of the names of the `members`."""
 
     def __str__(self) -> str:
-        return _CONDITIONS[self.code].format(host=self.host, asked=self.asked, members=" or ".join(self.members))
+        members = self.summary or " or ".join(self.members)
+        return _CONDITIONS[self.code].format(host=self.host, asked=self.asked, members=members)
 
     def to_value(self) -> ConditionRow:
         """Return the condition as the status has it."""
@@ -85,6 +91,11 @@ class Alternative:
     conditions: Sequence[Condition] = ()
     loss: Loss | None = None
 
+    @property
+    def needs_another_host(self) -> bool:
+        """True if the commands need a host that the operator has to name."""
+        return any(each.code == "later-host" for each in self.conditions)
+
     def to_value(self) -> AlternativeRow:
         """Return the alternative as the status has it."""
         return AlternativeRow(
@@ -111,19 +122,19 @@ class Step:
     """The likeliest one comes first."""
     if_gone: Step | None = None
     """This is the step to take instead if `host` or its data is lost for good."""
-    shortcut: Alternative | None = None
-    """This does the work of the likeliest alternative and of later steps, under further conditions."""
+    stand_in: Alternative | None = None
+    """This says that another host takes the place of a lost `host`, so that no advice is repeated for each host."""
 
     def all_alternatives(self) -> list[Alternative]:
-        """Return the alternatives of this step and of `if_gone`. Those that lose nothing come first."""
+        """Return the alternatives of this step and of its last resort. Those that lose nothing come first."""
         alternatives = list(self.alternatives)
-        if self.shortcut is not None:
-            alternatives.insert(0, self.shortcut)
-        if self.if_gone is not None:
-            gone = Condition("gone", self.host)
-            alternatives += [
-                replace(each, conditions=[gone, *each.conditions]) for each in self.if_gone.all_alternatives()
-            ]
+        hosts, last_resort = self._last_resort()
+        later = [] if last_resort is None else last_resort.all_alternatives()
+        if self.stand_in is not None:
+            alternatives.append(self.stand_in)
+            later = [each for each in later if not each.needs_another_host]
+        gone = [Condition("gone", host) for host in hosts]
+        alternatives += [replace(each, conditions=[*gone, *each.conditions]) for each in later]
         return sorted(alternatives, key=lambda each: each.loss is not None)
 
     def to_value(self) -> NextStep:
@@ -143,16 +154,29 @@ class Step:
         )
 
     def to_remedy(self) -> str:
-        """Return the likeliest alternative, and that of `if_gone`, as the remedy of an alarm or an error."""
+        """Return the likeliest alternative, the network and the last resort as the remedy of an alarm or an error."""
         likeliest = self.alternatives[0]
         remedy = describe_commands(likeliest.commands)
         if likeliest.conditions:
             remedy = f"if {' and '.join(map(str, likeliest.conditions))}, {remedy}"
         if likeliest.loss is not None:
             remedy += f", which loses {likeliest.loss.text}"
-        if self.if_gone is not None:
-            remedy += f"; if {self.host} is gone for good, {self.if_gone.to_remedy()}"
+        for alternative in self.alternatives[1:]:
+            remedy += "".join(f"; {each.text}" for each in alternative.commands if each.action == "network")
+        hosts, last_resort = self._last_resort()
+        if last_resort is not None:
+            verb = "is" if len(hosts) == 1 else "are"
+            remedy += f"; if {some_names(hosts)} {verb} gone for good, {last_resort.to_remedy()}"
         return remedy
+
+    def _last_resort(self) -> tuple[list[str], Step | None]:
+        """Follow `if_gone` past the repetitions of this step. Return the hosts on the way, and the step at its end."""
+        hosts = [self.host]
+        step = self.if_gone
+        while self.stand_in is not None and step is not None and step.code == self.code:
+            hosts.append(step.host)
+            step = step.if_gone
+        return hosts, step
 
     def _usual_line(self) -> str:
         """Return the likeliest alternative as one shell line for `host`, as programs have had it since release 0.4."""
@@ -166,6 +190,14 @@ class Step:
                 line += f"ssh {command.host} "
             line += command.usual_line
         return line
+
+
+def some_names(names: Sequence[str], conjunction: str = "and") -> str:
+    """Return a list such as "mx1, mx2 and mx3". Of many names it has the first few, and the number of the others."""
+    if len(names) > NAMES_SHOWN:
+        names = [*names[:NAMES_SHOWN], f"{len(names) - NAMES_SHOWN} more"]
+    *first, last = names
+    return f"{', '.join(first)} {conjunction} {last}" if first else last
 
 
 def describe_commands(commands: Sequence[HostCommand]) -> str:

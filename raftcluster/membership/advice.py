@@ -4,7 +4,7 @@ The status, the alarms and the errors of a node that must not start all take the
 
 1. A known obstacle in the network is removed first. While it lasts, nothing else is offered.
 2. A host whose cluster was recovered elsewhere joins the recovered cluster.
-3. What may only be stopped is started first, because that loses nothing.
+3. What may only be stopped is started first, because that loses nothing. If it runs, the network is repaired.
 4. A member whose data is lost is removed or rejoins, if the others can decide and endorse that.
 5. Otherwise the cluster is recovered, on the host that is likeliest to have the latest data.
 6. A host with outdated data leaves the advice to a running member, unless it can see all that matters.
@@ -21,13 +21,13 @@ from typing import Final, NamedTuple
 
 from raftcluster.internal.arguments import host_of, is_address
 from raftcluster.internal.launcher import Launcher
-from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
+from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step, some_names
 from raftcluster.membership.manifests import is_endorsed
 
 SOME_MEMBER: Final = "MEMBER"
 """This stands for a host whose name this host does not know."""
-_MAX_STARTS: Final = 4
-"""One alternative starts at most this many members, because dozens of observers may be silent."""
+_MOST_MEMBERS_NAMED: Final = 3
+"""A condition about more members refers to the list in the status, so that the advice fits one screen."""
 
 
 class MemberStanding(Enum):
@@ -147,10 +147,7 @@ def next_step(situation: Situation) -> Step | None:
         return None
     if situation.obstacle is None and _knows_too_little(situation):
         return _defer(situation)
-    step = step_for(situation, in_order[0])
-    if step.code == MemberStanding.SILENT.code:
-        return replace(step, shortcut=_start_all(situation))
-    return step
+    return step_for(situation, in_order[0])
 
 
 def step_for(situation: Situation, name: str) -> Step:
@@ -274,40 +271,59 @@ def _if_gone(situation: Situation, name: str) -> Step:
 def _only_on(situation: Situation, *names: str) -> Loss:
     """Return the loss of what no other hosts than these have."""
     data = "changes and held mail" if situation.has_mail else "changes"
-    return Loss(names, f"the {data} that exist only on {' or '.join(names)}")
+    return Loss(names, f"the {data} that exist only on {some_names(names, 'or')}")
 
 
 def _start(situation: Situation, name: str) -> Step:
-    """Return the step that starts a silent member."""
+    """Return the step that starts a silent member, or repairs the network if that member runs."""
     me = situation.me
+    silent = situation.having(MemberStanding.SILENT)
+    is_cut_off = len(silent) > 1 and situation.standings.keys() == {me, *silent}
     detail = ", and has given up its vote for a stop" if name in situation.away else ""
+    if is_cut_off:
+        detail += f", and {me} reaches no other member either, so check its network"
     for other in situation.having(MemberStanding.OUTSIDE):
         detail += f", while {situation.describe(other)}"
         if other in situation.refusals:
             detail += f": {situation.refusals[other]}"
-    address = situation.addresses.get(name, "it")
-    network = HostCommand(
-        name, "network", f"if that lists {me} and names no cause, repair the network path to {address}"
-    )
+
+    start = situation.launcher.start(name)
+    if len(silent) > 1:
+        start = start._replace(text=", ".join(filter(None, [start.text, "and likewise on each other stopped member"])))
+    path = f"from {me} to {situation.addresses.get(name, name)}"
+    network = HostCommand(name, "network", f"if its status shows {me} out of reach, repair the network path {path}")
+    look = HostCommand(name, "look", "otherwise follow raftcluster status there")
     alternatives = [
-        Alternative([situation.launcher.start(name)], [Condition("stopped", name)]),
-        Alternative([look_at(name), network], [Condition("not-stopped", name)]),
+        Alternative([start], [Condition("stopped", name)]),
+        Alternative([network, look], [Condition("not-stopped", name)]),
     ]
     # The silent member may have gone on without this host, by a removal, a recovery or a restore, and its firewall
     # would hide that. A host whose own side still has a majority does not follow it.
     if not situation.can_change_members(MemberStanding.UP):
         conditions = [Condition("unlisted", name, me), Condition("complete", name)]
         alternatives.append(Alternative(_rejoin_with_token(situation, me, name), conditions, _only_on(situation, me)))
-    return _step(situation, name, name, alternatives, detail=detail, if_gone=_if_gone(situation, name))
+
+    if_gone = _if_gone(situation, name)
+    step = _step(situation, name, name, alternatives, detail=detail, if_gone=if_gone)
+    if if_gone.code == step.code or any(each.needs_another_host for each in if_gone.alternatives):
+        return replace(step, stand_in=_stand_in(situation, name))
+    return step
 
 
-def _start_all(situation: Situation) -> Alternative | None:
-    """Return the alternative that starts several silent members at once, or None if only one is silent."""
-    silent = situation.having(MemberStanding.SILENT)[:_MAX_STARTS]
-    if len(silent) < 2:
-        return None
-    commands = [situation.launcher.start(name) for name in silent]
-    return Alternative(commands, [Condition("stopped", name) for name in silent])
+def _stand_in(situation: Situation, name: str) -> Alternative:
+    """Return the alternative by which another silent member, or a host that has joined since, stands for a lost one."""
+    others = set(situation.having(MemberStanding.SILENT)) - {name}
+    members = sorted(situation.standings.keys() - others)
+    summary = _summary(situation, members, f"{name} and those that {situation.me} reaches")
+    conditions = [Condition("gone", name), Condition("later-host", situation.me, members=members, summary=summary)]
+    look = HostCommand(SOME_MEMBER, "look", f"follow this advice with that host and its address in place of {name}")
+    return Alternative([look], conditions)
+
+
+def _summary(situation: Situation, members: Collection[str], words: str) -> str:
+    """Return the `words` if they should stand for many `members`. Only a running node lists these in its status."""
+    is_running = situation.standings[situation.me] is MemberStanding.UP
+    return words if is_running and len(members) > _MOST_MEMBERS_NAMED else ""
 
 
 def _wait_for_link(situation: Situation, name: str) -> Step:
@@ -447,8 +463,9 @@ def _recover(situation: Situation) -> Step:
     # A host may have joined a recovered cluster. And no member can show a sole survivor that it was put back.
     if situation.is_superseded or (survivors == [me] and others):
         members = sorted(situation.standings)
+        summary = _summary(situation, members, f"those that {me} lists")
         alternatives = [
-            Alternative(commands, [Condition("no-later-host", me, members=members)], loss),
+            Alternative(commands, [Condition("no-later-host", me, members=members, summary=summary)], loss),
             *_join(situation, SOME_MEMBER, Condition("later-host", me, members=members), loss=_only_on(situation, me)),
         ]
     # A host with outdated data may have missed that the survivor was removed.

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import product
 
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from raftcluster import Node, NodeHealth
 from raftcluster.cli.step_lines import step_lines
@@ -17,7 +20,7 @@ from raftcluster.internal.launcher import Launcher
 from raftcluster.membership.advice import MemberStanding, Outsider, Situation, next_step
 from raftcluster.membership.removal import Quorum
 from raftcluster.node.alarms.alarm import ClusterAlarm
-from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_node, of_quorum
+from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_link, of_node, of_quorum
 from raftcluster.node.alarms.first_cause import first_step
 from raftcluster.node.alarms.obstacles import LostAddress
 from raftcluster.status import AlternativeRow, NextStep
@@ -192,7 +195,9 @@ def test_one_of_three_with_an_unknown_key_gets_a_token() -> None:
 def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
     step = advised(Situation("mx2", standings, standings, standings))
-    assert alternative_if(step, "gone mx1", "unlisted mx3", "complete mx3")
+    assert alternative_if(step, "unlisted mx1", "complete mx1")
+    assert alternative_if(step, "gone mx1", "later-host mx2")["conditions"][1]["members"] == ["mx1", "mx2"]
+    assert alternative_if(step["if_gone"], "unlisted mx3", "complete mx3")
 
 
 def test_no_step_only_waits_for_a_host_that_may_be_out_of_service() -> None:
@@ -211,7 +216,8 @@ def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> 
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = advised(sample.situation(["id2"]))
     assert "mx1# raftcluster recover" in typed(alternative_if(step, "gone mx2", "no-later-host mx1"))
-    rejoin = alternative_if(step, "gone mx2", "later-host mx1", "complete MEMBER")
+    assert "in place of mx2" in alternative_if(step, "gone mx2", "later-host mx1")["commands"][0]["text"]
+    rejoin = alternative_if(step["if_gone"], "later-host mx1", "complete MEMBER")
     assert "MEMBER# raftcluster invite mx1" in typed(rejoin)
 
 
@@ -453,11 +459,61 @@ def test_a_damaged_host_is_offered_a_replacement_only_if_the_others_could_endors
 def test_members_that_are_all_stopped_are_started_in_one_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT}
     step = advised(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
-    both, one, *_ = step["alternatives"]
-    assert both == alternative_if(step, "stopped mx2", "stopped web")
-    assert typed(both) == [f"mx2# {START}", f"web# {START}"]
-    assert one == alternative_if(step, "stopped mx2")
+    (start,) = alternative_if(step, "stopped mx2")["commands"]
+    assert start["text"] == "and likewise on each other stopped member"
     assert (step["host"], step["command"]) == ("mx2", START), "a script for release 0.4 needs only one host"
+
+
+SCREEN_ROWS = 24
+SCREEN_COLUMNS = 120
+SIDES = st.integers(0, 2)
+
+
+@given(st.lists(SIDES, min_size=1, max_size=limits.VOTERS), st.lists(SIDES, max_size=limits.OBSERVERS), st.booleans())
+@example([0] + [1] * (limits.VOTERS - 1), [2] + [1] * (limits.OBSERVERS - 1), False)
+def test_the_advice_for_any_partition_fits_one_screen_and_leads_to_the_network(
+    sides_of_voters: list[int], sides_of_observers: list[int], has_service: bool
+) -> None:
+    voters = {f"mx{number}": side for number, side in enumerate(sides_of_voters, 1)}
+    observers = {f"web{number}": side for number, side in enumerate(sides_of_observers, 1)}
+    sides = voters | observers
+    one_host_by_side = {side: name for name, side in sides.items()}
+    for side, me in one_host_by_side.items():
+        missing = [name for name in sides if sides[name] != side]
+        if not missing:
+            continue
+        sample = NodeSample(
+            me,
+            {name: name for name in sides},
+            voters,
+            leader=None,
+            links={},
+            addresses={name: f"{name}.example.org:9777" for name in sides},
+            observers=observers,
+            endorsers=voters,
+            launcher=Launcher() if has_service else Launcher(me, "/srv/node", has_service=False),
+        )
+        step = next_step(sample.situation(missing))
+        value = step.to_value()
+        rows = [row for line in step_lines(value) for row in textwrap.wrap(line, SCREEN_COLUMNS)]
+        assert len(rows) <= SCREEN_ROWS, "\n".join(rows)
+        assert step.host in missing
+        repair = f"repair the network path from {me} to {step.host}.example.org:9777"
+        assert repair in alternative_if(value, f"not-stopped {step.host}")["commands"][0]["text"]
+        assert repair in step.to_remedy()
+        assert len(step.to_remedy()) <= limits.ALARM_TEXT_LENGTH
+        for alternative in value["alternatives"]:
+            if any(line.endswith("recover") for line in typed(alternative)):
+                gone = {each["host"] for each in alternative["conditions"] if each["code"] == "gone"}
+                assert gone >= voters.keys() & missing
+
+
+def test_a_connection_that_fails_comes_before_the_mail_that_it_keeps_away() -> None:
+    failure = "mx2 at 192.0.2.2:9777 from 192.0.2.9: timed out"
+    sample = replace(sample_of(2), links={"id2": 0.001}, failed_streams={"id2": failure})
+    alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages left to fetch")]
+    alarms += [each.alarm for each in of_link(sample, "id2", 0)]
+    assert failure in first_step(sample.situation(()), alarms).cause
 
 
 def step_beside(outsider: Outsider) -> NextStep:

@@ -7,19 +7,10 @@ status, in events and in announcements. This module does no input or output.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
+from raftcluster.internal.steps import some_names
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.debouncer import to_line
-
-NAMES_SHOWN: Final = 5
-"""A text about many observers names this many of them."""
-
-
-def _some_names(names: Collection[str]) -> str:
-    """Return the first few of the `names`, and the number of the others."""
-    shown = ", ".join(sorted(names)[:NAMES_SHOWN])
-    return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 
 
 def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -> dict[Key, ClusterAlarm]:
@@ -51,7 +42,7 @@ def split_observers(shown: Iterable[ClusterAlarm], alarms: Iterable[ClusterAlarm
 
 def _down(names: Collection[str]) -> ClusterAlarm:
     who = "1 observer is" if len(names) == 1 else f"{len(names)} observers are"
-    text = f"{who} down or unreachable: {_some_names(names)}; the quorum does not depend on observers"
+    text = f"{who} down or unreachable: {some_names(sorted(names))}; the quorum does not depend on observers"
     remedy = (
         "start their nodes, or check the network path to them; "
         "if one is gone for good, and the voters have a quorum: raftcluster members remove NAME"
@@ -63,5 +54,5 @@ def _alike(code: str, by_name: dict[str, ClusterAlarm]) -> ClusterAlarm:
     first, *others = sorted(by_name)
     example = by_name[first]
     # The example comes last, because a text that is too long for a message loses its end.
-    who = f"the observers {_some_names(by_name)}, for example" if others else f"the observer {first}"
+    who = f"the observers {some_names(sorted(by_name))}, for example" if others else f"the observer {first}"
     return ClusterAlarm(f"observers-{code}", "", f"at {who}: {example.text}", example.remedy)

@@ -1,7 +1,8 @@
-"""An operator who does what `raftcluster status` advises, by the fields of its JSON and never by its words."""
+"""An operator who does what `raftcluster status` advises, and learns of the network only what commands print."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from tests.chaos.stories.round import Round
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
 from tests.chaos.stories.site import Site, looks
+from tests.chaos.stories.story import HOSTS
 from tests.chaos.stories.traffic import Traffic
 
 MOST_STEPS = 5
@@ -42,7 +44,14 @@ class Choice(NamedTuple):
 
     @property
     def is_search(self) -> bool:
-        return any(action == "network" for _, action, _ in self.work)
+        return bool(self.path)
+
+    @property
+    def path(self) -> set[str]:
+        """The names of the hosts between which the network is to be searched, if it is."""
+        if self.step["code"] == "link-down":
+            return set(HOSTS).intersection(re.findall(r"\w+", self.step["cause"]))
+        return {name for host, action, _ in self.work if action == "network" for name in (host, self.asked.name)}
 
     @property
     def is_discard(self) -> bool:
@@ -59,6 +68,8 @@ class Operator:
         self._site = site
         self._traffic = traffic
         self._restore = restore
+        self._searched: set[str] = set()
+        """The operator has searched the network of these hosts since the last event."""
         self._repairs: dict[str, Callable[[Host], None]] = {
             "read-only": Host.make_writable,
             "lookup": lambda host: site.restore_names(),
@@ -70,10 +81,13 @@ class Operator:
         """Maps the code of a cause to the repair that the manual describes for it."""
 
     def follow_advice(self) -> None:
-        """Put lines and clocks right, and then take the advised steps until all hosts in service say OK."""
+        """Put slow lines and clocks right, and then take the advised steps until all hosts in service say OK."""
         site = self._site
         for host in site.in_service:
-            site.repair(host)
+            site.set_clock_right(host)
+            if host.line == "slow":
+                site.repair(host)
+        self._searched.clear()
         self._check_known_causes()
         most_steps = MOST_STEPS + site.count_faults()
         steps = 0
@@ -119,23 +133,25 @@ class Operator:
         if step is None:
             return []
         choices = []
-        for alternative in step["alternatives"]:
+        for alternative in found.alternatives(asked):
             if all(found.holds(condition, asked) for condition in alternative["conditions"]):
                 commands = [found.filled_in(each, asked) for each in alternative["commands"]]
                 commands = [each for each in commands if each["action"] != "look"]
                 choice = Choice(asked, step, {**alternative, "commands": commands})
-                if commands and all(self._can_do(choice, each) for each in commands):
+                if commands and all(self._can_do(found, choice, each) for each in commands):
                     choices.append(choice)
         return choices
 
-    def _can_do(self, choice: Choice, command: CommandRow) -> bool:
+    def _can_do(self, found: Round, choice: Choice, command: CommandRow) -> bool:
         step = choice.step
         host = self._site.hosts.get(command["host"])
         if host not in self._site.in_service:
             # A node takes some seconds to notice that a host is gone, so a command for such a host may still change.
             return _is_running_stop(host, command, step)
-        if command["action"] == "network":
-            return self._site.has_obstacle()
+        if command["action"] == "network" and choice.asked.name not in found.misses(host):
+            return False
+        if choice.is_search:
+            return not choice.path <= self._searched
         if command["action"] == "repair" and step["code"] == "quarantine-copies":
             return choice.is_discard or self._host_for_second_copy(host) is not None
         if command["action"] == "repair":
@@ -151,13 +167,13 @@ class Operator:
         for command in choice.alternative["commands"]:
             host = site.host(command["host"])
             match command["action"]:
+                case "network" | "repair" if choice.is_search:
+                    self._search(choice.path)
                 case "repair" if choice.is_discard:
                     self._discard_lost_mail(host, is_announced=loss is not None)
                 case "repair":
                     site.note(f"# on {host.name}: {command['text']}")
                     self._repairs[choice.step["code"]](host)
-                case "network":
-                    site.remove_obstacles()
                 case "roster":
                     site.write_roster()
                 case "restore":
@@ -168,11 +184,13 @@ class Operator:
                     # Only a start can show that a node is unable to run. `status` must then have another step.
                     if site.type(host, command["command"]).code and (host.next_step() or {}).get("code") == "stopped":
                         raise Violation(Rule.ADVICE, f"{host.name} has failed to start, and only advises a start")
+                    if "each other stopped member" in command["text"]:
+                        self._start_stopped_members(choice.asked)
                 case "enter-token":
                     done = site.type(host, command["command"], output)
-                    # Only a try can show a firewall that no node reads. The error says to check the network.
-                    if done.code == Unavailable.exit_code and site.has_unknown_firewall():
-                        site.remove_obstacles()
+                    # Only a try shows that the member is out of reach. The error then says so.
+                    if done.code == Unavailable.exit_code and re.search("network|firewall|cannot reach", done.errors):
+                        self._search({name for name, _, _ in choice.work})
                         done = site.type(host, command["command"], output)
                     _check_accepted(command, done)
                 case _:
@@ -181,6 +199,18 @@ class Operator:
                     output = done.output
         if choice.step["code"] == "firewall-foreign":
             choice.asked.faults.discard("blocked")
+
+    def _search(self, names: set[str]) -> None:
+        self._searched |= names
+        for host in self._site.in_service:
+            if host.name in names:
+                self._site.search_network(host)
+
+    def _start_stopped_members(self, asked: Host) -> None:
+        found = Round(self._site, self._traffic)
+        for host in self._site.in_service:
+            if host.name in found.misses(asked) and found.is_stopped(host):
+                self._site.type(host, START)
 
     # ---- These are the manual's procedures for held mail.
 

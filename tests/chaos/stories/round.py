@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from functools import cache
 
-from raftcluster.status import CommandRow, ConditionRow, NextStep
+from raftcluster.status import AlternativeRow, CommandRow, ConditionRow, NextStep
 from tests.chaos.stories.hosts import Host
 from tests.chaos.stories.site import Site
 from tests.chaos.stories.traffic import Traffic, is_ok
@@ -24,6 +25,33 @@ class Round:
         hosts = [host for host in self._site.in_service if not self._is_done(host)]
         return sorted(hosts, key=lambda each: (not each.has_failed and not self._is_unfit(each), not each.is_running))
 
+    def alternatives(self, asked: Host) -> list[AlternativeRow]:
+        """Return the alternatives of a host. Where they let other hosts stand for a lost one, add those for them."""
+        step = self.step(asked)
+        alternatives = list(step["alternatives"])
+        for alternative in step["alternatives"]:
+            match alternative["conditions"]:
+                case [*gone, {"code": "gone"} as lost, {"code": "later-host", "members": members}]:
+                    if all(self.holds(each, asked) for each in (*gone, lost)):
+                        about_lost = json.dumps([each for each in step["alternatives"] if _needs(each, lost["host"])])
+                        for name in self._stand_ins(asked, members):
+                            alternatives += json.loads(about_lost.replace(lost["host"], name))
+        return alternatives
+
+    def misses(self, host: Host) -> list[str]:
+        """Return the hosts that the status of a host shows out of reach. Without a list of members, its cause does."""
+        if members := (self._status(host) or {}).get("members"):
+            return [each["name"] for each in members if not each["linked"]]
+        cause = (self.step(host) or {}).get("cause", "")
+        return [name for name in self._site.hosts if f"cannot reach {name}" in cause or f"{name} is down" in cause]
+
+    def _stand_ins(self, asked: Host, members: list[str]) -> list[str]:
+        """Return the hosts of the cluster other than these `members`: those that `asked` knows, and a later one."""
+        names = self._known_members(asked)
+        if later := self._later_host(asked):
+            names.add(later.name)
+        return sorted(names.difference(members))
+
     def holds(self, condition: ConditionRow, asked: Host) -> bool:
         """Return True if a condition in the step of the host `asked` holds."""
         unknown_host = self._unknown_host(asked) if condition["host"] == "MEMBER" else None
@@ -32,9 +60,9 @@ class Round:
             return condition["code"] in ("gone", "retired")
         match condition["code"]:
             case "stopped":
-                return self._is_stopped(host)
+                return self.is_stopped(host)
             case "not-stopped":
-                return not self._is_stopped(host)
+                return not self.is_stopped(host)
             case "gone":
                 return self._is_unfit(host)
             case "retired":
@@ -88,7 +116,7 @@ class Round:
         """The alarm about a member that is gone takes some seconds, so an OK does not count while one is listed."""
         return is_ok(host) and {*self._members(host)} <= {each.name for each in self._site.in_service}
 
-    def _is_stopped(self, host: Host) -> bool:
+    def is_stopped(self, host: Host) -> bool:
         return not host.is_running and (self.step(host) or {}).get("code") == "stopped"
 
     def _is_unfit(self, host: Host) -> bool:
@@ -128,6 +156,8 @@ class Round:
         for alternative in (self.step(asked) or {}).get("alternatives", ()):
             for condition in alternative["conditions"]:
                 known.update(condition.get("members", ()))
+                if condition["code"] == "gone":
+                    known.add(condition["host"])
         return known
 
     def _history(self, host: Host) -> set[str]:
@@ -145,3 +175,8 @@ class Round:
     def _has_cluster_data(self, host: Host) -> bool:
         is_without_tables = self._status(host) is not None and not self._members(host)
         return host.has_usable_data and not is_without_tables
+
+
+def _needs(alternative: AlternativeRow, name: str) -> bool:
+    """Return True if the alternative is for the case that this host still exists."""
+    return any(each["host"] == name and each["code"] != "gone" for each in alternative["conditions"])

@@ -29,7 +29,10 @@ def missing_on_screen(step: NextStep, screen: str) -> str:
     if len(blocks) != len(step["alternatives"]):
         return f"{len(step['alternatives'])} numbered alternatives"
     for block, alternative in zip(blocks, step["alternatives"], strict=True):
-        parts = [each["text"] for each in alternative["conditions"]]
+        parts = [each["host"] for each in alternative["conditions"] if each["code"] == "gone"]
+        if parts:
+            parts.append("lost for good")
+        parts += [each["text"] for each in alternative["conditions"] if each["code"] != "gone"]
         for command in alternative["commands"]:
             parts += [command["host"], command["command"], command["text"]]
         if alternative["loss"]:

@@ -165,11 +165,14 @@ class Site:
         if host.line != "good":
             self.note(f"# the line of {host.name} is repaired")
             host.set_line("good")
+        self.set_clock_right(host)
+
+    def set_clock_right(self, host: Host) -> None:
         if host.clock_error_days:
             self.note(f"# the clock of {host.name} is set right")
             host.set_clock(0)
 
-    # ---- Names and firewalls are obstacles that the operator does not know of.
+    # ---- Names, firewalls and cut lines are obstacles that the operator does not know of.
 
     def lose_names(self) -> None:
         self.note("# no name resolves")
@@ -190,11 +193,13 @@ class Site:
         is_blocked = "blocked" in host.faults and not self.firewall_option
         return is_blocked or not self._has_names or self._has_moved(host)
 
-    def has_unknown_firewall(self) -> bool:
-        return bool(self.firewall_option) and any("blocked" in each.faults for each in self.in_service)
-
-    def has_obstacle(self) -> bool:
-        return not self._has_names or any("blocked" in each.faults or self._has_moved(each) for each in self.in_service)
+    def search_network(self, host: Host) -> None:
+        """Put right whatever is wrong with the names, and with this host's line and firewall."""
+        self.note(f"# the network of {host.name} is searched, and put right")
+        self.restore_names()
+        self.update_name(host)
+        host.unblock()
+        host.set_line("good")
 
     def remove_obstacles(self) -> None:
         self.note("# all names and firewalls are put right")
@@ -205,7 +210,8 @@ class Site:
 
     def count_faults(self) -> int:
         """Return the number of faults that each need a repair of their own."""
-        return (not self._has_names) + sum(len(each.faults) + self._has_moved(each) for each in self.in_service)
+        of_hosts = (len(each.faults) + self._has_moved(each) + (each.line == "cut") for each in self.in_service)
+        return (not self._has_names) + sum(of_hosts)
 
     def _has_moved(self, host: Host) -> bool:
         return self._names[host.name] != host.address
