@@ -9,12 +9,12 @@ import time
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
-from raftcluster import Client
+from raftcluster import Client, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from tests.chaos.network import Line, Network
 from tests.e2e.node import READY_SECONDS, RaftNode, settle
@@ -112,7 +112,14 @@ class Providers:
         """Wait until all nodes are linked, and this host leads."""
         directories = [node.directory for node in self.nodes.values()]
         settle(directories)
-        self.client(leader).transfer(self.nodes[leader].name)
+
+        def has_taken_lead() -> bool:
+            with suppress(Unavailable, OutcomeUnknown):  # A transfer may run out of time on a busy machine.
+                self.client(leader).transfer(self.nodes[leader].name)
+                return True
+            return False
+
+        eventually(has_taken_lead, READY_SECONDS, f"mx{leader} leads")
         settle(directories)
 
     def close(self) -> None:

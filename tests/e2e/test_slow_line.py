@@ -1,17 +1,24 @@
-"""A member behind a line that is too slow for the log."""
+"""A member behind a thin line."""
 
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from pathlib import Path
 from random import Random
+
+import pytest
 
 from raftcluster import NodeHealth
 from raftcluster.assembly.client import Client
 from raftcluster.internal import limits
 from tests.chaos.network import Line, Network
 from tests.e2e.node import RaftNode, settle
+from tests.e2e.providers import Providers
 from tests.support.helpers import SEED, eventually
+
+IDLE_BYTES_PER_SECOND = 20_000
+"""This allows for heartbeats, pings and acknowledgements, so that a slow run does not look like a wasteful one."""
 
 
 def test_all_members_say_that_it_catches_up_and_none_that_the_quorum_is_lost(network: Network, tmp_path: Path) -> None:
@@ -38,3 +45,18 @@ def test_all_members_say_that_it_catches_up_and_none_that_the_quorum_is_lost(net
     eventually(lambda: not any("catching-up mx3" in each for each in titles()))
     for node in nodes:
         node.stop()
+
+
+@pytest.mark.long
+def test_a_large_table_is_stored_and_sent_only_once(tmp_path: Path) -> None:
+    # With two hosts, mx2 has to send one copy even if an election makes it the leader.
+    with Network(2, tmp_path, SEED) as network, closing(Providers(network, tmp_path)) as providers:
+        providers.form()
+        providers.move({2: Line(round_trip=0.030, mbit=1.5, queue=0.1)})
+        began = time.monotonic()
+        before = network.sent_bytes(2)
+        size = providers.put_table(2, lines=100_000)
+        sent = network.sent_bytes(2) - before
+        seconds = time.monotonic() - began
+    print(f"{sent} bytes sent in {seconds:.0f} s for a table of {size}")
+    assert sent < 2 * size + IDLE_BYTES_PER_SECOND * seconds
