@@ -46,6 +46,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--curve", action="store_true", help="what a new key costs the disk, by the size of its table")
     add("--counted", action="store_true", help="entries, fsyncs, messages and bytes of 1,000 checks")
     add("--timeline", action="store_true", help="each check's time while nodes stop, return and join")
+    add("--distance", action="store_true", help="checks at hosts that are far apart, beside etcd (root)")
     return parser
 
 
@@ -100,7 +101,7 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
 
 
 def _measure_part(options: argparse.Namespace) -> int | None:
-    from benchmarks import curve, lists, table, timeline
+    from benchmarks import curve, distance, lists, table, timeline
     from benchmarks.objects import memory
     from tests.support import counted_work
 
@@ -112,6 +113,8 @@ def _measure_part(options: argparse.Namespace) -> int | None:
         memory.run(options.directory / "memory", options.memory)
     elif options.curve:
         curve.run(options.directory / "curve", options.seed)
+    elif options.distance:
+        distance.run(options.directory, options.seconds or distance.SECONDS, options.seed)
     elif options.timeline:
         timeline.run(options.directory / "timeline", options.directory / "timeline.png")
     else:
@@ -126,7 +129,7 @@ def main() -> None:
         parser.error("--rounds and --seconds must be positive")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     options.directory.mkdir(parents=True, exist_ok=True)
-    if any((options.table, options.lists, options.memory, options.curve, options.counted, options.timeline)):
+    if any(getattr(options, part) for part in ("table", "lists", "memory", "curve", "counted", "timeline", "distance")):
         sys.exit(_measure_part(options))
     if options.source:
         results = Results.load(options.source)

@@ -74,3 +74,34 @@ func (e *etcd) check(deadline time.Time, mail stream.Mail) (bool, error) {
 		}
 	}
 }
+
+// etcdOnce needs one round of consensus for a check, which is what counts at a distance. It never updates a record.
+type etcdOnce struct{ *etcd }
+
+func openEtcdOnce(o options) ([]checker, error) {
+	checkers, err := openEtcd(o)
+	for i, each := range checkers {
+		checkers[i] = etcdOnce{each.(*etcd)}
+	}
+	return checkers, err
+}
+
+// check is one transaction, which writes the record if there is none, and otherwise reads it.
+func (e etcdOnce) check(deadline time.Time, mail stream.Mail) (bool, error) {
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	key := mail.Key()
+	now := uint64(time.Now().UnixMilli())
+	put := &pb.PutRequest{Key: []byte(key), Value: make([]byte, recordBytes)}
+	binary.BigEndian.PutUint64(put.Value, now)
+	done, err := e.kv.Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{unchanged(key, 0)},
+		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}},
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: put.Key}}}},
+	})
+	if err != nil || done.Succeeded {
+		return false, err
+	}
+	first := binary.BigEndian.Uint64(done.Responses[0].GetResponseRange().Kvs[0].Value)
+	return now >= first+stream.DelayMs, nil
+}

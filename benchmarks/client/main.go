@@ -39,7 +39,9 @@ type checker interface {
 	check(deadline time.Time, mail stream.Mail) (passed bool, err error)
 }
 
-var peers = map[string]peer{"etcd": openEtcd, "redis": openRedis, "valkey": openValkey, "postgres": openPostgres, "policy": openPolicy}
+var peers = map[string]peer{
+	"etcd": openEtcd, "etcd-once": openEtcdOnce, "redis": openRedis, "valkey": openValkey, "postgres": openPostgres, "policy": openPolicy,
+}
 
 // loop makes the checks of one caller until the run ends; what is answered within the measured time counts.
 func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stream.Tally, measuring, stop *atomic.Bool) {
@@ -81,7 +83,7 @@ func fail(code int, err error) {
 
 func main() {
 	var o options
-	name := flag.String("peer", "", "etcd, redis, valkey, postgres or policy")
+	name := flag.String("peer", "", "etcd, etcd-once, redis, valkey, postgres or policy")
 	endpoints := flag.String("endpoints", "", "host:port, comma separated")
 	seconds := flag.Float64("seconds", 3, "measured time")
 	warmUp := flag.Float64("warmup", 0.5, "time before it")

@@ -48,11 +48,11 @@ class Certificates:
     key: Path
 
     @classmethod
-    def make(cls, directory: Path) -> Certificates:
-        """ECDSA P-256, for localhost, made new."""
+    def make(cls, directory: Path, *addresses: str) -> Certificates:
+        """ECDSA P-256, for localhost and these addresses, made new."""
         made = cls(directory / "ca.pem", directory / "node.pem", directory / "node.key")
         ca = trustme.CA(key_type=trustme.KeyType.ECDSA)
-        issued = ca.issue_cert("localhost", "127.0.0.1", key_type=trustme.KeyType.ECDSA)
+        issued = ca.issue_cert("localhost", "127.0.0.1", *addresses, key_type=trustme.KeyType.ECDSA)
         ca.cert_pem.write_to_path(made.ca)
         issued.private_key_pem.write_to_path(made.key)
         made.key.chmod(0o600)
@@ -73,6 +73,15 @@ def wait_for_port(server: Child, port: int) -> None:
     eventually(is_listening, START_SECONDS, f"{server.name} listens")
 
 
+def command(window: Window, peer: str, endpoints: Sequence[str], *flags: str, name: str = "client") -> list[str]:
+    """Return the client's command line. Clients with different names have different senders."""
+    return [
+        *(str(build()), "-peer", peer, "-endpoints", ",".join(endpoints), "-inflight", str(window.in_flight)),
+        *("-seconds", str(window.seconds), "-warmup", str(window.warm_up)),
+        *("-mail", str(window.mail), "-word", sender_word(name), *flags),
+    ]
+
+
 def measure(
     window: Window,
     peer: str,
@@ -82,11 +91,7 @@ def measure(
     on_begin: Callable[[], object] | None = None,
 ) -> Sample:
     """Ask the servers as the client's file for `peer` does. `on_begin` is called when the measured time begins."""
-    arguments = [
-        *(str(build()), "-peer", peer, "-endpoints", ",".join(endpoints), "-inflight", str(window.in_flight)),
-        *("-seconds", str(window.seconds), "-warmup", str(window.warm_up)),
-        *("-mail", str(window.mail), "-word", sender_word("client"), *flags),
-    ]
+    arguments = command(window, peer, endpoints, *flags)
     meter = Meter(window, servers.children, servers.name_server)
     client = Child("load client", arguments, servers.directory / "client.log", pipes=True)
     try:

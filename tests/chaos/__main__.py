@@ -9,6 +9,8 @@
         Kill the leader N times with SIGKILL while checks are counted.
     ./run chaos --distance
         Measure checks at a near host, before and after the leadership has left a far one.
+    ./run chaos --distance --failover N
+        Let the leader's host vanish N times at each of several distances, and measure the pauses at the policy ports.
     ./run chaos --power [--long] [--seconds S] [--seed N]
         Cut the power at every kind of moment, on disks that lose what was not synced.
     ./run chaos --stories N [--seed N] [--at-once N] [--no-shrink]
@@ -36,7 +38,7 @@ from pathlib import Path
 
 from tests.chaos.campaign import Plan, campaign
 from tests.chaos.counting import counting
-from tests.chaos.distance import distance
+from tests.chaos.distance import distance, distant_failovers
 from tests.chaos.failover import failover
 from tests.chaos.faults import KINDS
 from tests.chaos.power import power
@@ -74,7 +76,7 @@ def main() -> int:
     parser.add_argument("--matrix", action="store_true", help="only the exact timing of waits; see `timing`")
     parser.add_argument("--kills", type=int, metavar="N", help="only count, and kill leaders, N times; see `counting`")
     parser.add_argument("--power", action="store_true", help="only loss of power; see `power`")
-    parser.add_argument("--distance", action="store_true", help="only a far leader; see `distance`")
+    parser.add_argument("--distance", action="store_true", help="only hosts at a distance; see `distance`")
     parser.add_argument("--stories", type=int, default=0, metavar="N", help="only the stories of N seeds, from --seed")
     parser.add_argument("--story", type=parse, action="append", default=[], metavar="TEXT", help="only this story")
     parser.add_argument("--at-once", type=int, default=6, metavar="N", help="stories side by side (default: 6)")
@@ -96,6 +98,9 @@ def main() -> int:
     try:
         if chosen:
             good = stories(directory, chosen, wanted.at_once, shrinks=not wanted.no_shrink)
+        elif wanted.failover and wanted.distance:
+            distant_failovers(directory, wanted.seed, wanted.failover)
+            good = True
         elif wanted.failover:
             good = failover(directory, wanted.seed, wanted.nodes, wanted.failover)
         elif wanted.matrix:

@@ -1,23 +1,34 @@
-"""Measures what a far leader costs a near host, and that the leadership leaves it: `./run chaos --distance`.
+"""Measures what distance costs.
 
-The host that founds the cluster, and leads it at first, is 40 ms from the two others in each direction.
+`./run chaos --distance` shows what a far leader costs a near host, and that the leadership leaves it. The host that
+founds the cluster, and leads it at first, is 40 ms from the two others in each direction.
+
+`./run chaos --distance --failover N` prints the table of failovers for docs/cluster/sizing.md, which has the method.
 """
 
 from __future__ import annotations
 
 import statistics
 import time
+from contextlib import closing
 from pathlib import Path
 
 from tests.chaos.cluster import Cluster
-from tests.chaos.network import Line
+from tests.chaos.network import Line, Network
 from tests.chaos.nodes import NodeProcess
+from tests.e2e.providers import Providers, all_apart, one_far
 from tests.support.helpers import eventually
 
 DELAY_SECONDS = 0.040
 CHECKS = 25
 MOVE_SECONDS = 90.0
 """The leadership must have left the far host within this time."""
+LAYOUTS = {
+    "All hosts are 30 ms apart.": all_apart(0.030),
+    "All hosts are 100 ms apart.": all_apart(0.100),
+    "All hosts are 280 ms apart.": all_apart(0.280),
+    "One of two near hosts fails, and the third is 280 ms away.": one_far(0.280),
+}
 
 
 class FarFounderCluster(Cluster):
@@ -60,3 +71,20 @@ def distance(directory: Path, seed: int) -> bool:
         (follower,) = (node for node in near if node is not leader)
         after = measure(follower, leader)
         return after < before / 2
+
+
+def distant_failovers(directory: Path, seed: int, count: int) -> None:
+    """Print a table with the pauses of `count` failovers in each of the `LAYOUTS`."""
+    print("| Round trips | Pause, seconds | Mails that pass unchecked |\n|---|--:|--:|")
+    with Network(3, directory, seed) as network, closing(Providers(network, directory)) as providers:
+        providers.form()
+        for label, lines in LAYOUTS.items():
+            providers.move(lines)
+            failovers = [providers.fail_over() for _ in range(count)]
+            pauses = [max(each.pauses.values()) for each in failovers]
+            passed = [each.unchecked for each in failovers]
+            print(
+                f"| {label} | {statistics.median(pauses):.1f} ({min(pauses):.1f}-{max(pauses):.1f}) "
+                f"| {statistics.median(passed):.0f} ({min(passed)}-{max(passed)}) |",
+                flush=True,
+            )
