@@ -51,7 +51,7 @@ READ_BYTES: Final = 32 * limits.KIB
 ARRIVING_BYTES: Final = 128 * limits.MIB
 """The large frames that are being read may together have this size. Further ones wait in their sockets."""
 BEGUN_SECONDS: Final = 1.0
-"""A worker that sends changes is told the node's index at this interval, which spares most calls a second write."""
+"""A worker that sends changes receives the node's index at this interval, which spares most calls a second write."""
 
 log = logging.getLogger("raftcluster.workers")
 

@@ -34,7 +34,7 @@ class Pipeline:
         dns: DnsChecks | None,
         on_facts: Callable[[DnsFacts], None] = lambda facts: None,
     ) -> None:
-        """`on_facts` is told each answer of DNS that a check uses."""
+        """`on_facts` receives each answer of DNS that a check uses."""
         self._screen = screen
         self._packer = packer
         self._decider = decider

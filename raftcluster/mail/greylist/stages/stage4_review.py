@@ -78,7 +78,7 @@ class Review:
         count_exempt: Callable[[Sequence[Verdict]], None],
         on_facts: OnFacts,
     ) -> None:
-        """`go_round` packs a batch and decides about it. `on_facts` is told each answer of DNS that a check uses."""
+        """`go_round` packs a batch and decides about it. `on_facts` receives each answer of DNS that a check uses."""
         self._go_round = go_round
         self._by_dns = None if dns is None else _DnsReview(dns, go_round, count_exempt, on_facts)
 

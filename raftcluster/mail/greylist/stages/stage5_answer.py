@@ -1,6 +1,6 @@
 """Stage 5 writes verdicts to the mail log, and hands the answers to the callbacks of `submit` and `submit_many`.
 
-A verdict is logged by whoever gives the final answer, because that may be another one than the stages would have given:
+The code that gives the final answer logs the verdict, because that may be another one than the stages would have given:
 after the deadline, it is that of `on_unavailable`. So the callers that wait log their verdicts themselves. These are
 `Greylist.check`, `Greylist.check_many` and the policy server.
 """

@@ -60,7 +60,7 @@ class Week:
         self._sent: list[tuple[Sender, Mail]] = []
         self._deferred: list[tuple[Sender, Mail]] = []
         self._expected: list[tuple[Sender, Mail]] = []
-        """This mail comes soon, because somebody has just done something about it."""
+        """This mail comes soon, because the last step of the week concerns it."""
         self._transactions: list[tuple[int, Sender, Mail]] = []
         """The node, the sender and the mail of each check of the last step that had an instance."""
         self._message: tuple[Sender, Mail] | None = None
