@@ -1,4 +1,4 @@
-"""Checks do not wait behind held mail: `./run e2e tests/e2e/long_transfers.py -rP`.
+"""Checks do not wait behind held mail or a snapshot: `./run e2e tests/e2e/long_transfers.py -rP`.
 
 The leader's line is thin, and has a queue of a second. The results depend on time, so run this on an idle machine.
 """
@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
 
+from raftcluster.internal import limits
 from tests.chaos.network import Line
 from tests.e2e.node import settle
 from tests.e2e.providers import Providers, unchecked
@@ -60,4 +61,22 @@ def test_mail_is_checked_while_a_large_held_mail_is_copied(providers: Providers)
             TRANSFER_SECONDS,
             "mx2 has a copy",
         )
+    assert providers.term(1) == term
+
+
+def test_mail_is_checked_while_a_new_member_gets_a_snapshot(providers: Providers) -> None:
+    form_pair(providers)
+    for number in range(limits.LOG_KEEP_ENTRIES):  # The log must lose its beginning, or mx3 would get entries.
+        providers.client(1).config.set("small", number)
+    random = Random(SEED)
+    for number in range(TRANSFER_MEGABYTES):
+        providers.client(1).config.set(f"large/{number}", random.randbytes(MEGABYTE))
+    leader_log = providers.nodes[1].directory.with_suffix(".log")
+    sent_before = leader_log.read_text().count("rows as of entry")
+    term = providers.term(1)
+    providers.nodes[3].join(providers.nodes[1])
+    with checking_promptly(providers):
+        providers.start(3)
+        eventually(lambda: len(providers.client(1).status()["voters"]) == 3, TRANSFER_SECONDS, "mx3 votes")
+    assert leader_log.read_text().count("rows as of entry") == sent_before + 1
     assert providers.term(1) == term
