@@ -55,6 +55,8 @@ class Upload:
         self._peers = peers
         self._end = end
         self._pace = UploadPace(limits.CONFIG_PART_BYTES)
+        self._is_distant = False
+        """This stays true once it is, because a short but thin line has a long round trip only while it is full."""
 
     def replace_large(
         self, changes: Sequence[Sequence[Value]], packed: Mapping[int, bytes], taken: int
@@ -93,7 +95,8 @@ class Upload:
     def _send_part(self, digest: bytes, size: int, number: int, part: bytes) -> None:
         start = 0
         while start < len(part):
-            is_paced = self._peers.distance() >= LAN_SECONDS and self._end - time.monotonic() > HURRY_SECONDS
+            self._is_distant = self._is_distant or self._peers.distance() >= LAN_SECONDS
+            is_paced = self._is_distant and self._end - time.monotonic() > HURRY_SECONDS
             stop = start + self._pace.size if is_paced and self._can_send_pieces else len(part)
             piece = part[start:stop]
             began = time.monotonic()
