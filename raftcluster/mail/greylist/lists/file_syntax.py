@@ -9,6 +9,7 @@ One grammar reads all of them:
 
 A line that would mean something else here than in its own program is skipped, with the reason, because a guess could
 exempt mail that the file rejects. A line that only matches other mail here is taken with a warning: see `pitfalls`.
+So is a line that may be meant as the row of a spreadsheet: see `spreadsheet_rows`.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.networks import is_plain_network
 from raftcluster.mail.greylist.lists.patterns import to_ascii, to_pattern
 from raftcluster.mail.greylist.lists.pitfalls import list_warning
+from raftcluster.mail.greylist.lists.spreadsheet_rows import Row, read_row, unknown_actions
 
 ABOUT: Final = (rules.CLIENT, rules.SENDER, rules.RECIPIENT)
 
@@ -36,12 +38,6 @@ _LINE: Final = re.compile(
         (?P<action> [^#;]* )
         (?: [#;] (?P<comment>.*) )?""",
     re.VERBOSE,
-)
-_CELLS: Final = re.compile(r'(?P<pattern>[^\s#;,/][^\s#;,]*)[;,]"?(?P<action>[\w -]+)"?(?:[;,](?P<comment>.*))?')
-"""A spreadsheet saves a row in this form. Its second cell is an action only if `_ACTION_CELL` matches it."""
-_ACTION_CELL: Final = re.compile(
-    r"ok|permit|allow|(?:white|black)list|opt-(?:in|out)|dunno|reject|defer|discard|hold|deny|block|gr[ae]ylist\w*",
-    re.IGNORECASE,
 )
 _CONTINUATION: Final = re.compile(
     r"\s+(ok|dunno|reject|defer|discard|hold|warn|info|filter|prepend|redirect|bcc|permit"
@@ -104,6 +100,8 @@ def parse(
     """
     entries: Entries = {}
     skipped: list[SkippedLine] = []
+    rows: dict[int, Row] = {}
+    unnamed: dict[int, str] = {}  # These rows are taken, and have no warning so far.
     conditions = 0
     expressions = 0
     which = rules.list_of(effect)
@@ -115,15 +113,18 @@ def parse(
         kind = None if conditions or not ("." in line or ":" in line) else _plain_kind(line, about)
         if kind and entries.setdefault((which, kind, line), plain) == plain:
             continue
-        written, action, comment = _split(line)
+        if row := read_row(line):
+            rows[number] = row
+        written, action, comment = _split(line, row)
         try:
             keyword = written.lower()
             if conditions or keyword in ("if", "endif"):
                 conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
                 raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
             own = _effect(action.strip().lower(), effect) if action else effect
+            doubt = row.doubt(is_allowed=own in (rules.ALLOW, rules.OPT_OUT)) if row else ""
             if not action and _may_be_title(written):
-                on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], _TITLE_WARNING))
+                doubt = _TITLE_WARNING
             for kind, pattern in to_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
@@ -137,6 +138,14 @@ def parse(
                     on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], why))
         except Rejected as error:
             skipped.append(SkippedLine(number, line[: rules.PATTERN_BYTES], str(error)))
+            continue
+        if doubt:
+            on_warning(SkippedLine(number, line[: rules.PATTERN_BYTES], doubt))
+        elif row and not action:
+            unnamed[number] = line[: rules.PATTERN_BYTES]
+    for number, doubt in unknown_actions(rows):
+        if number in unnamed:
+            on_warning(SkippedLine(number, unnamed[number], doubt))
     return entries, skipped
 
 
@@ -146,11 +155,12 @@ def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
     return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
 
 
-def _split(line: str) -> tuple[str, ...]:
+def _split(line: str, row: Row | None) -> tuple[str, ...]:
     """Return the pattern, the action and the comment of a line."""
-    found = _CELLS.fullmatch(line)
-    if found is None or not _ACTION_CELL.fullmatch(found["action"].strip()):
-        found = _LINE.fullmatch(line)
+    if row is not None and row.action_column is not None:
+        notes = [cell for column, cell in enumerate(row.cells) if cell and column != row.action_column]
+        return row.pattern, row.cells[row.action_column], ";".join(notes)
+    found = _LINE.fullmatch(line)
     assert found is not None, "the grammar covers every line that is no comment"
     return found.groups("")
 

@@ -1,0 +1,92 @@
+"""Reads a line of a list as the row of a spreadsheet, and finds the rows that may mean something else.
+
+In other lists a semicolon begins a comment. So a cell counts as the action only if it can be nothing else:
+
+    news.example;Newsletter;greylist         has the action greylist
+    spam.example;REJECT too much spam        has an action of Postfix's, for which the line is skipped
+    a.example;greylisting breaks them        has a comment, and gets a warning
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+_ROW: Final = re.compile(r"(?P<pattern>/\S+?/[a-zA-Z]*|[^\s#;,/][^\s#;,]*)(?P<gap>[^\S\t]*)(?P<separator>[;,\t])")
+_ALLOWING_WORDS: Final = "ok|permit|allow|whitelist|opt-out"
+_GREYLISTING_WORDS: Final = r"gr[ae]ylist\w*|opt-in"
+_OTHER_WORDS: Final = "blacklist|dunno|reject|defer|discard|hold|deny|block"
+_ACTION: Final = re.compile(
+    rf"(?i:{_ALLOWING_WORDS}|{_GREYLISTING_WORDS}|{_OTHER_WORDS})|(?:REJECT|DEFER|DISCARD|HOLD)\s.*"
+)
+_ALLOWING: Final = re.compile(_ALLOWING_WORDS, re.IGNORECASE)
+_REFUSAL: Final = rf"(?:{_OTHER_WORDS})(?:ed|_\w+)?|denied|[45]\d\d"
+_AGAINST_ALLOWING: Final = re.compile(
+    rf"(?:{_GREYLISTING_WORDS}|check_\w+|postgrey|sqlgrey|{_REFUSAL})\b", re.IGNORECASE
+)
+_AGAINST_GREYLISTING: Final = re.compile(rf"(?:(?:{_ALLOWING_WORDS})(?:t?ed)?|{_REFUSAL})\b", re.IGNORECASE)
+_ROW_CHARACTERS: Final = 4_096
+"""The cells are read from this much of a line."""
+
+
+class Row(NamedTuple):
+    """Holds the cells of a line."""
+
+    pattern: str
+    cells: list[str]
+    """These are the cells after the pattern, without their quotes."""
+    action_column: int | None
+    """This is the position in `cells` of the action, or None if no cell is certain to be one."""
+    is_cut: bool
+    """This is true if the last cell goes on in the next line."""
+
+    def doubt(self, *, is_allowed: bool) -> str:
+        """Return why the row may not be meant as it is taken, or an empty text."""
+        contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
+        for cell in self.cells:
+            if contradiction.match(cell):
+                return _comment_warning(cell)
+        if self.is_cut:
+            return "a cell goes on in the next line, where an action would be missed; remove the line break"
+        if re.fullmatch(r'"?[\w-]+"?', self.pattern) and any(re.fullmatch(r"\S+[.:]\S+", cell) for cell in self.cells):
+            return f"{self.pattern:.40} is taken as the pattern; if it is none, move the pattern to the first column"
+        return ""
+
+
+def read_row(line: str) -> Row | None:
+    """Return the cells of a line, or None if no separator follows its pattern."""
+    found = _ROW.match(line)
+    if found is None:
+        return None
+    rest = line[found.end() : _ROW_CHARACTERS].replace("\r", " ")
+    # The added line break stays in the last cell only if its quotes are still open.
+    written = next(csv.reader([f"{rest}\n"], delimiter=found["separator"], skipinitialspace=True))
+    cells = [cell.strip() for cell in written]
+    # A semicolon between spaces begins a comment, and a tab is white space in Postfix's tables.
+    is_other_syntax = found["separator"] == "\t" or (found["gap"] and rest.startswith(" "))
+    action_column = None if is_other_syntax else _action_column(cells)
+    return Row(found["pattern"], cells, action_column, is_cut=any(cell.endswith("\n") for cell in written))
+
+
+def _action_column(cells: list[str]) -> int | None:
+    """Return the position of the first action. An OK in a later column is none, since it may be about anything."""
+    for column, cell in enumerate(cells):
+        if _ACTION.fullmatch(cell) and (column == 0 or not _ALLOWING.fullmatch(cell)):
+            return column
+    return None
+
+
+def unknown_actions(rows: dict[int, Row]) -> Iterator[tuple[int, str]]:
+    """Yield the number of each row that has other text where the others have their action, with a warning."""
+    columns = sorted({row.action_column for row in rows.values() if row.action_column is not None})
+    for number, row in rows.items():
+        cells = [row.cells[column] for column in columns if column < len(row.cells)]
+        unknown = [cell for cell in cells if cell and not _ACTION.fullmatch(cell)]
+        if row.action_column is None and unknown:
+            yield number, _comment_warning(unknown[0])
+
+
+def _comment_warning(cell: str) -> str:
+    return f"{cell!r:.40} is taken as a comment; for an action, write only OK or greylist after the pattern"

@@ -1,0 +1,71 @@
+"""Lists as spreadsheets save them. The rule: a row is taken as it was meant, or it is named."""
+
+import csv
+import io
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftcluster.mail.greylist.lists.file_syntax import parse
+
+PATTERNS = ["news.example", "192.0.2.0/24", "2001:db8::/32", r"/^dyn[0-9]+\.example$/", r"/^mx[0-9]{1,3}\.example$/"]
+MEANINGS = {
+    "allow": ["OK", "allow", "Whitelist", "permit", "allowed"],
+    "greylist": ["greylist", "Graylist", "greylisting", "greylist always", "check_policy_service inet:[::1]:10023"],
+    "no entry": [
+        "REJECT",
+        "REJECT too much spam",
+        "reject, spam",
+        "550 go away",
+        "blocked",
+        "DEFER_IF_PERMIT",
+        "DUNNO",
+    ],
+}
+NOTES = ["", "Newsletter", "Müller GmbH", "#4711", "a, b; c", 'the "old" one', "two\nlines", "n/a", "7", "OK"]
+
+
+def named_and_taken(text, effect="allow"):
+    warnings = []
+    entries, skipped = parse(text, "client", effect, warnings.append)
+    return [each.line for each in warnings + skipped], {key[2]: taken for key, (taken, _) in entries.items()}
+
+
+@settings(max_examples=1500)
+@given(st.data(), st.sampled_from(PATTERNS), st.sampled_from(list(MEANINGS)), st.sampled_from(["allow", "greylist"]))
+def test_a_row_is_taken_as_it_was_meant_or_is_named(data, pattern, meant, default):
+    notes = data.draw(st.lists(st.sampled_from(NOTES), max_size=2))
+    others = data.draw(st.permutations([data.draw(st.sampled_from(MEANINGS[meant])), *notes]))
+    before = data.draw(st.sampled_from([[], [], [], ["1"], ["Acme"], ["OK"]]))
+    padding = st.sampled_from(["{}", "{}", "{} ", " {}", "{}\xa0"])
+    file = io.StringIO()
+    csv.writer(
+        file,
+        delimiter=data.draw(st.sampled_from(";,\t")),
+        quoting=data.draw(st.sampled_from([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])),
+    ).writerow(data.draw(padding).format(cell) for cell in [*before, pattern, *others])
+    named, taken = named_and_taken(file.getvalue(), default)
+    assert 1 in named or taken == {pattern: meant}, file.getvalue()
+
+
+@pytest.mark.parametrize("row", ["{};greylist", "{};Newsletter;greylist", "{} ;greylist", '{},"a, b",greylist'])
+@pytest.mark.parametrize("pattern", PATTERNS)
+def test_a_clear_row_is_taken_without_a_word(row, pattern):
+    assert named_and_taken(row.format(pattern)) == ([], {pattern: "greylist"})
+
+
+@pytest.mark.parametrize(
+    "line", ["{} ; SBL123", "{};Holding AG;OK", "{}\tOK", "{}\t# greylisting fails, blocked", "{} # a;greylist", "{};;"]
+)
+def test_a_comment_gets_no_warning(line):
+    assert named_and_taken(line.format("a.example")) == ([], {"a.example": "allow"})
+
+
+def test_a_row_that_postfix_would_reject_is_skipped():
+    assert named_and_taken("spam.example;REJECT too much spam") == ([1], {})
+
+
+def test_an_unknown_word_in_the_column_of_the_actions_is_named():
+    named, _ = named_and_taken("a.example;A;sperren\nb.example;B;greylist\nc.example;C;\nd.example;D;OK")
+    assert named == [1]
