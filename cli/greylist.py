@@ -74,6 +74,8 @@ def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
         control().greylist.explain(client, sender, recipient, client_name=name),
         lambda found: output.document({row: value for row, value in found.items() if row not in only_in_json}),
     )
+    if name is None and not output.is_json():
+        progress("the client's host name may change this answer: give it with --name, as Postfix's log shows it")
 
 
 @greylist.command()
@@ -211,7 +213,10 @@ def forget(reason: str, **selection: Any) -> None:
     help="Format of the file.",
 )
 def export(form: Literal["jsonl", "csv"], file: Path) -> None:
-    """Write all triplets to the new FILE, for `import`. The file ends with a checksum."""
+    """Write all triplets to the new FILE, for `import`. The file ends with a checksum.
+
+    FILE may be - for standard output.
+    """
     count = -2 if form == "jsonl" else -3  # lines that are not triplets
 
     def content() -> Iterator[bytes]:
@@ -223,6 +228,12 @@ def export(form: Literal["jsonl", "csv"], file: Path) -> None:
             yield "".join(piece).encode("utf-8", "surrogateescape")
             report(f"{count} triplets are written")
 
+    if str(file) == "-":
+        if output.is_json():
+            raise click.UsageError("an export to standard output takes no --json")
+        for piece in content():
+            output.raw(piece)
+        return
     raftcluster.backup.save(file, content())
     output.result({"file": str(file), "triplets": count}, f"{count} triplets were written to {file}")
 

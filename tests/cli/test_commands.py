@@ -173,6 +173,20 @@ def test_explain_shows_the_reply_and_no_internal_rows(run: Run, node: LocalNode)
     assert node.greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["reply"]
 
 
+def test_explain_says_that_the_clients_name_may_change_its_answer(run: Run) -> None:
+    explain = ("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org")
+    assert "--name" in run(*explain).stderr
+    assert not run(*explain, "--name", "mx.example.net").stderr
+
+
+def test_an_export_to_standard_output_can_be_imported(run: Run, node: LocalNode, tmp_path: Path) -> None:
+    node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+    file = tmp_path / "piped"
+    file.write_text(run("greylist", "export", "-").stdout)
+    assert value(run("greylist", "import", str(file), "--strict", "--json"))["records"] == 1
+    assert not Path("-").exists()
+
+
 def test_greylist_explains_and_counts(run: Run, node: LocalNode) -> None:
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     explained = value(run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org", "--json"))
