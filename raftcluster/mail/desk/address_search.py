@@ -1,4 +1,4 @@
-"""Decides whether the sender and the recipient of a greylisted mail have the words that somebody has typed."""
+"""Decides whether the sender and the recipient of a greylisted mail have the words of a search."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from raftcluster.mail.address_matching import fold, forms_of, words_of
 from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.greylist.machine.record import FRESH
 from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
-from raftcluster.mail.quarantine.search.matching import words_of
 
 _SAMPLE_BYTES: Final = 16_384
 """This much of a block of the mail log shows which part of a search is the rarest."""
@@ -22,7 +22,7 @@ _LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?>(?:\
 class AddressSearch(Selection):
     """Selects the records that have each word of a text in their sender or their recipient.
 
-    A word is found in any case, with any extension, and in either spelling of a domain.
+    `raftcluster.mail.address_matching` has the forms of an address in which a word is found.
     """
 
     def __init__(self, text: str) -> None:
@@ -41,9 +41,12 @@ class AddressSearch(Selection):
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         triplet = triplet_of(packed)
-        if triplet is None:
-            return False
-        return all(word.is_in(triplet.sender) or word.is_in(triplet.recipient) for word in self._words)
+        return triplet is not None and self.is_among(triplet.sender, triplet.recipient)
+
+    def is_among(self, *addresses: bytes) -> bool:
+        """Say whether each word is in one of these addresses."""
+        forms = "\n".join(fold(form) for address in addresses for form in forms_of(_text(address)))
+        return all(word.is_in(forms) for word in self._words)
 
     def candidate_lines(self, block: bytes) -> Iterator[tuple[int, bytes]]:
         """Yield the lines in a block of the mail log that may match, each with its offset, the last one first."""
@@ -63,18 +66,16 @@ class _Word:
     """One word of a search, in all the forms that it can have in an address."""
 
     def __init__(self, word: str) -> None:
-        forms = set[str]()
+        self._forms = set[str]()
         for spelling in spellings_of(word):
-            forms.add(_folded(to_bytes(spelling)))
+            self._forms.add(fold(_text(to_bytes(spelling))))
             if normal := normal_sender(spelling):  # Records have a sender without its numbers and tags.
-                forms.add(_folded(normal))
-        pattern = "|".join(re.escape(form).replace("@", r"(?:\+[^@]*)?@", 1) for form in forms)
-        self._pattern = re.compile(pattern)
-        self.hint = re.compile(pattern.encode())
-        self._pieces = [_logged_pieces(form) for form in forms]
+                self._forms.add(fold(_text(normal)))
+        self.hint = re.compile("|".join(map(_record_pattern, self._forms)).encode())
+        self._pieces = [_logged_pieces(form) for form in self._forms]
 
-    def is_in(self, address: bytes) -> bool:
-        return self._pattern.search(_folded(address)) is not None
+    def is_in(self, folded: str) -> bool:
+        return any(form in folded for form in self._forms)
 
     def may_be_in(self, logged: bytes) -> bool:
         """Say whether this text of the mail log, in lower case, has all pieces of one of the word's forms."""
@@ -83,6 +84,14 @@ class _Word:
     def rarest_pieces(self, sample: bytes) -> set[bytes]:
         """Return the piece of each form that is rarest in `sample`. A line that has the word has one of them."""
         return {min(pieces, key=sample.count) for pieces in self._pieces}
+
+
+def _record_pattern(form: str) -> str:
+    """Return an expression that a packed record matches if one of its addresses may have this form of a word."""
+    user, at, domain = map(re.escape, form.partition("@"))
+    if not at:
+        return user
+    return rf"{user}(?:[+=][^@]*)?@{domain}|srs[^@]*{domain}[^@]*{user}"
 
 
 def _logged_pieces(form: str) -> list[bytes]:
@@ -101,5 +110,5 @@ def _lines_with(piece: bytes, block: bytes) -> Iterator[tuple[int, int]]:
         yield block.rfind(b"\n", 0, found) + 1, end
 
 
-def _folded(address: bytes) -> str:
-    return address.decode("utf-8", "backslashreplace").casefold()
+def _text(address: bytes) -> str:
+    return address.decode("utf-8", "backslashreplace")

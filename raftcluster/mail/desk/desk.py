@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal.reading import Reading
+from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
 from raftcluster.mail.desk.recent import RecentMail, is_log_cursor
@@ -32,7 +33,7 @@ from raftcluster.mail.quarantine.copies.copies import MessageLost
 from raftcluster.mail.quarantine.deferral import DeliveryDeferred
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, Tampered, UnknownMessage
 from raftcluster.mail.quarantine.results import RecipientState
-from raftcluster.mail.quarantine.search.matching import Terms, original_address, to_terms, words_of
+from raftcluster.mail.quarantine.search.matching import Terms, original_address, to_terms
 from raftcluster.mail.quarantine.search.search import FoundMessage
 from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader

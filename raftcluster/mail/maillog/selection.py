@@ -7,6 +7,7 @@ from typing import Any
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid
+from raftcluster.mail.address_matching import forms_of, original_of, without_link
 from raftcluster.mail.greylist.lists.file_syntax import to_patterns
 from raftcluster.mail.greylist.lists.index import ListIndex
 from raftcluster.mail.greylist.lists.rules import ALLOW, ListEntry
@@ -22,7 +23,8 @@ def select_logs(
 ) -> Iterator[Mapping[str, Any]]:
     """Keep those entries of a mail log that match all given patterns.
 
-    A pattern is written as a line in a file of the greylist's lists.
+    A pattern is written as a line in a file of the greylist's lists. An address is also found as it was before SRS or
+    BATV rewrote it, without its extension, and by both spellings of an international domain.
 
     Args:
         batches: The result of `Client.logs`.
@@ -37,23 +39,30 @@ def select_logs(
         Rejected: A pattern is invalid. This is raised when the iteration begins.
     """
     given = {"client": client, "sender": sender, "recipient": recipient}
-    indexes = [_index(about, written) for about, written in given.items() if written is not None]
+    indexes = {about: _index(about, written) for about, written in given.items() if written is not None}
     for batch in batches:
         yield {**batch, "entries": [each for each in batch["entries"] if _is_match(indexes, each[1])]}
 
 
 def _index(about: str, written: str) -> ListIndex:
     try:
-        patterns = to_patterns(written.strip() or "<>", about)
+        patterns = to_patterns(original_of(without_link(written.strip())) or "<>", about)
     except Rejected as error:
         raise invalid(about, written, error.message) from error
     return ListIndex([ListEntry(ALLOW, kind, pattern, "", "", "", 0, None) for kind, pattern in patterns], 0)
 
 
-def _is_match(indexes: list[ListIndex], entry: Mapping[str, Any]) -> bool:
+def _is_match(indexes: Mapping[str, ListIndex], entry: Mapping[str, Any]) -> bool:
     try:
-        addresses = normal_sender(entry.get("sender", "")), normal_recipient(entry.get("recipient", ""))
-        query = entry.get("client", ""), entry.get("client_name"), *addresses
-        return all(index.rule(query, False).entry for index in indexes)
+        return all(
+            any(_has_entry(index, {**entry, about: form}) for form in forms_of(entry.get(about, "")))
+            for about, index in indexes.items()
+        )
     except Rejected:  # It is about no mail, or has no client address.
-        return not indexes
+        return False
+
+
+def _has_entry(index: ListIndex, entry: Mapping[str, Any]) -> bool:
+    sender = normal_sender(entry.get("sender", ""))
+    recipient = normal_recipient(entry.get("recipient", ""))
+    return bool(index.rule((entry.get("client", ""), entry.get("client_name"), sender, recipient), False).entry)

@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftcluster import codec
-from raftcluster.mail.quarantine.search.matching import Terms, fold
+from raftcluster.mail.address_matching import fold, fold_name
+from raftcluster.mail.quarantine.search.matching import Terms
 
 _NAME: Final = "index.sqlite"
-_VERSION: Final = 1
+_VERSION: Final = 2
 """Raise this when the table changes, or the way in which its texts are made. Each host then rebuilds its index."""
 _SCHEMA: Final = f"""
     BEGIN;
@@ -52,8 +53,9 @@ class IndexEntry(NamedTuple):
 
 
 def to_lines(texts: Iterable[str]) -> bytes:
-    """Return texts in the form in which an `IndexEntry` has them."""
-    return "\n".join(dict.fromkeys(map(fold, texts))).encode()
+    """Return texts in the form in which an `IndexEntry` has them: with their accents, and without."""
+    lines = (line for text in texts for line in (fold(text), fold_name(text)))
+    return "\n".join(dict.fromkeys(lines)).encode()
 
 
 class IndexFile:
@@ -90,7 +92,7 @@ class IndexFile:
         for name, condition in _CONDITIONS.items():
             for part in terms.parts(getattr(terms, name)):
                 parameter = f"text{len(texts)}"
-                texts[parameter] = fold(part).encode()
+                texts[parameter] = terms.fold(part).encode()
                 conditions.append(condition.format(text=parameter))
         return self._ids(
             f"SELECT id FROM entries WHERE {' AND '.join(conditions)} ORDER BY id DESC LIMIT :limit",

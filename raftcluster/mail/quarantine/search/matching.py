@@ -1,4 +1,4 @@
-"""When a held message is the one that somebody looks for: the spellings of an address, and the terms of a search."""
+"""Decides whether a held message fits the terms of a search."""
 
 from __future__ import annotations
 
@@ -9,18 +9,10 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from raftcluster.internal.arguments import invalid
-from raftcluster.mail.greylist.envelope.idn import spellings_of
+from raftcluster.mail.address_matching import fold, fold_name, forms_of, without_link, words_of
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 
-_SRS: Final = re.compile(r"(?:srs0|srs1[=+-][^=]+=[^=]+=)[=+-][^=]+=[^=]+=([^=]+)=(.+)@[^@]*", re.IGNORECASE)
-"""A forwarder has rewritten the sender to SRS0=hash=day=domain=user@forwarder. A second one makes that SRS1."""
-_BATV: Final = re.compile(r"^(?:ms)?prvs1?=[^=@]+=", re.IGNORECASE)
-"""The sender's own server has put a signature before the address."""
-_EXTENSION: Final = re.compile(r"^([^+@]+)\+[^@]*(?=@|$)")
 _AROUND_ADDRESS: Final = re.compile(r'[\s<>,;:"()]+')
-_AROUND_WORD: Final = ',;"<>()„“”«»、'
-_INVISIBLE: Final = re.compile("[\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufe0f\ufeff]")
-"""Nobody who reads a text sees these characters, so nobody types them into a search."""
 
 
 class Terms(NamedTuple):
@@ -34,7 +26,7 @@ class Terms(NamedTuple):
     before: float = math.inf
     exact: bool = False
     by_words: bool = False
-    """Whether the words of a term may stand anywhere, in any order.
+    """Whether the words of a term may stand anywhere, in any order, and with other accents.
 
     Only the help desk searches so. Programs discard and release what `Quarantine.search` finds, so it takes phrases.
     """
@@ -45,6 +37,10 @@ class Terms(NamedTuple):
             return words_of(term)
         return [term] if term else []
 
+    def fold(self, text: str) -> str:
+        """Return a part of a term, or a text of a message, as the two are compared."""
+        return fold_name(text) if self.by_words else fold(text)
+
     def is_in_time(self, captured: int) -> bool:
         """Say whether a message that was captured at this time can be found."""
         return self.since <= captured < self.before
@@ -54,7 +50,7 @@ class Terms(NamedTuple):
         senders = sender_spellings(envelope, from_header) if self.sender or self.address else []
         if not all(self._is_among(part, senders) for part in self.parts(self.sender)):
             return []
-        if not all(fold(part) in fold(subject) for part in self.parts(self.subject)):
+        if not all(self.fold(part) in self.fold(subject) for part in self.parts(self.subject)):
             return []
         wanted = self.parts(self.recipient)
         wanted += [part for part in self.parts(self.address) if not self._is_among(part, senders)]
@@ -67,8 +63,8 @@ class Terms(NamedTuple):
     def _is_among(self, term: str, spellings: Iterable[str]) -> bool:
         if self.exact:  # `fold` would take faß.example for fass.example, which is another domain.
             return _lower(term) in map(_lower, spellings)
-        folded = fold(term)
-        return any(folded in fold(each) for each in spellings)
+        folded = self.fold(term)
+        return any(folded in self.fold(each) for each in spellings)
 
 
 def to_terms(
@@ -83,46 +79,26 @@ def to_terms(
     for name, seconds in {"since": since, "before": end}.items():
         if type(seconds) not in (int, float) or math.isnan(seconds):
             raise invalid(name, seconds, "give the time in seconds since the epoch")
+    sender, recipient, address = map(without_link, (sender, recipient, address))
     return Terms(sender, recipient, address, subject, since * 1000.0, end * 1000.0, bool(exact))
-
-
-def words_of(text: str) -> list[str]:
-    """Return the words of a search without the punctuation around them, so that `Lee, Ann` also finds `Ann Lee`."""
-    words = [word.strip(_AROUND_WORD) for word in text.split()]
-    return [word for word in words if fold(word)] or text.split()
-
-
-def fold(text: str) -> str:
-    """Return the text as it is compared: without case and invisible characters, and with one space between words."""
-    if not text.isascii():
-        text = unicodedata.normalize("NFKC", _INVISIBLE.sub("", text)).encode("utf-8", "backslashreplace").decode()
-    return " ".join(text.casefold().split())
 
 
 def sender_spellings(envelope: Envelope, from_header: str) -> list[str]:
     """Return the texts by which a sender is found: the From header, and the addresses in it and in the envelope."""
     addresses = [_text(envelope.sender), *(word for word in _AROUND_ADDRESS.split(from_header) if "@" in word)]
-    return [from_header, *(spelling for address in addresses for spelling in _spellings(address))]
+    return [from_header, *(spelling for address in addresses for spelling in forms_of(address))]
 
 
 def recipient_spellings(recipient: Recipient) -> list[str]:
     """Return the texts by which a recipient is found, also those of the address before aliases were expanded."""
     addresses = (recipient.address, original_address(recipient.orcpt))
-    return [spelling for address in addresses if address for spelling in _spellings(_text(address))]
+    return [spelling for address in addresses if address for spelling in forms_of(_text(address))]
 
 
 def original_address(orcpt: str) -> bytes:
     """Return the address in an ORCPT parameter, which is empty without one."""
     xtext = orcpt.partition(";")[2].encode()
     return re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
-
-
-def _spellings(address: str) -> list[str]:
-    """Return the address as it is, before it was rewritten, and without its extension, each with both domains."""
-    forwarded = _SRS.fullmatch(address)
-    original = _BATV.sub("", f"{forwarded[2]}@{forwarded[1]}" if forwarded else address)
-    forms = dict.fromkeys([address, original, _EXTENSION.sub(r"\1", original)])
-    return [spelling for form in forms for spelling in spellings_of(form)]
 
 
 def _lower(address: str) -> str:

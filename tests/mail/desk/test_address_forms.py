@@ -1,0 +1,81 @@
+"""The rule: an address finds its mail at the desk, in the mail log and in the quarantine, whatever rewrote it."""
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftcluster import select_logs
+from raftcluster.mail.desk.address_search import AddressSearch
+from raftcluster.mail.greylist.machine.record import Record
+from raftcluster.mail.greylist.machine.rules import Triplet, normal_sender
+from raftcluster.mail.quarantine.envelope import Envelope
+from raftcluster.mail.quarantine.search.index_file import to_lines
+from raftcluster.mail.quarantine.search.matching import sender_spellings, to_terms
+from raftcluster.mail.quarantine.search.selection import AddressPattern
+
+RECIPIENT = "box@site.example"
+DOMAINS = [["partner.example", "Partner.Example"], ["bücher.example", "xn--bcher-kva.example"]]
+TAGS = ["{}", "prvs=1234abcdef={}", "msprvs1=19abCd={}", "btv1==123abc=={}"]
+FORWARDS = ["{user}@{domain}", "SRS0=h+2x=T7={domain}={user}@one.example"]
+FORWARDS += ["SRS1=Zz9a=one.example==hQ2x=T7={domain}={user}@two.example"]
+
+
+def is_held_mail_found(typed, sender, *, by_words, from_header=""):
+    envelope = Envelope(sender, smtputf8=True)
+    envelope.rcpt(RECIPIENT)
+    terms = to_terms("", "", typed, "", 0, None, False)._replace(by_words=by_words)
+    indexed = to_lines(sender_spellings(envelope, from_header))
+    is_indexed = all(terms.fold(part).encode() in indexed for part in terms.parts(terms.address))
+    return is_indexed and bool(terms.found_recipients(envelope, from_header, ""))
+
+
+def finders(typed, sender):
+    """Return for each kind of search whether it finds the sender's mail."""
+    entry = {"client": "192.0.2.7", "sender": sender, "recipient": RECIPIENT}
+    (batch,) = select_logs([{"entries": [("mx1", entry)]}], sender=typed)
+    search = AddressSearch(typed)
+    packed = Triplet(b"192.0.2.0/24", normal_sender(sender), RECIPIENT.encode()).pack()
+    rows = [(b"key", Record(0, 0, 0, False, ((b"node", 1, 0),), packed).pack())]
+    line = json.dumps(entry, separators=(",", ":")).encode() + b"\n"
+    return {
+        "logs": bool(batch["entries"]),
+        "quarantine": is_held_mail_found(typed, sender, by_words=False),
+        "held mail at the desk": is_held_mail_found(typed, sender, by_words=True),
+        "records at the desk": bool(search.candidates(rows)) and search.matches(b"key", packed),
+        "history at the desk": any(search.candidate_lines(line)) and search.is_among(sender.encode()),
+    }
+
+
+@given(st.data(), st.sampled_from(["ann", "Ann.Lee", "news-2027"]), st.sampled_from(DOMAINS))
+def test_an_address_finds_its_mail_everywhere_and_no_other(data, user, domains):
+    def draw(choices):
+        return data.draw(st.sampled_from(choices))
+
+    sender = draw(FORWARDS).format(user=draw(TAGS).format(user + draw(["", "+shop"])), domain=draw(domains))
+    typed = draw(["{}", "mailto:{}", "mailto:{}?subject=Hi"]).format(draw([f"{user}@{draw(domains)}", sender]))
+    assert [name for name, is_found in finders(typed, sender).items() if not is_found] == []
+    assert not any(finders(f"bob@{domains[0]}", sender).values())
+    assert not any(finders(f"{user}@other.example", sender).values())
+
+
+@pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])
+def test_what_a_record_has_lost_of_an_address_is_found_in_the_log(sender):
+    found = finders("ann@163.example", sender)
+    assert [name for name in found if not found[name]] == ["records at the desk"]
+
+
+@pytest.mark.parametrize(("typed", "name"), [("Jorg Muller", "Müller, Jörg"), ("Søren", "Soren"), ("Lukasz", "Łukasz")])
+def test_the_desk_finds_a_name_with_other_accents(typed, name):
+    assert is_held_mail_found(typed, "x@a.example", by_words=True, from_header=f'"{name}" <x@a.example>')
+
+
+def test_a_programs_search_keeps_accents_extensions_and_tags():
+    for typed in ("änn@a.example", "ann+spam@a.example", "prvs=1234abcdef=ann@a.example"):
+        assert not is_held_mail_found(typed, "ann@a.example", by_words=False)
+
+
+@pytest.mark.parametrize("sender", ["btv1==123abc==ann@a.example", "SRS0=hQ2x=T7=a.example=ann@one.example"])
+def test_what_discards_or_releases_takes_only_the_address_as_it_is(sender):
+    assert not AddressPattern("ann@a.example", "sender").fits(sender.encode())
