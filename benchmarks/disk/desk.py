@@ -9,7 +9,6 @@ from typing import Final
 
 from benchmarks.disk.population import KEPT_DAYS, Population
 from benchmarks.disk.rented_host import RentedHost
-from raftcluster.mail.desk.recent import is_log_cursor
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog.cluster_logs import FOLDER
 from raftcluster.mail.maillog.entry import Decision
@@ -50,7 +49,7 @@ def write_logs(hosts: list[RentedHost], population: Population) -> None:
 def search(hosts: list[RentedHost], population: Population, *, is_cold: bool) -> None:
     """Search at the first host as the page does, and print the time until the logs give a mail or end."""
     web = WebClient(hosts[0].path)
-    # The prepared triplets are some days old, and the desk shows only mail that was tried within the window.
+    # The prepared triplets are some days old, and the desk takes only a record that was tried within the window.
     web.control.greylist.configure({"window": KEPT_DAYS * 86_400}, deadline=60)
     web.desk("session")
     texts = {
@@ -64,7 +63,7 @@ def search(hosts: list[RentedHost], population: Population, *, is_cold: bool) ->
         before = hosts[-1].usage()
         began = time.monotonic()
         part = web.desk("waiting", address=text)
-        while is_log_cursor(part["next"]) and not any("recipient" in row for row in part["mails"]):
+        while not part["progress"] and not any("recipient" in row for row in part["mails"]):
             part = web.desk("waiting", address=text, after=part["next"])
         seconds = time.monotonic() - began
         after = hosts[-1].usage()

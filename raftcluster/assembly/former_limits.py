@@ -107,7 +107,7 @@ _MOVED: Final = {
     "mail.quarantine.copies.sweeper": "QUARANTINE_ORPHAN_SECONDS",
     "mail.report.extension": "WEB_REPORT_SECONDS",
     "mail.report.figures": "REPORT_CLIENTS",
-    "mail.report.waits": "REPORT_WAITS REPORT_ORIGINS",
+    "mail.maillog.waits": "REPORT_WAITS REPORT_ORIGINS",
     "mail.text": "MAILLOG_TEXT",
     "membership.joining.address_trial": "TRIAL_SECONDS TRIAL_DIAL_SECONDS",
     "node.alarms.conditions": "LINK_LOSSES CERTIFICATE_ALARM_DAYS",

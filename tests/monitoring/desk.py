@@ -8,13 +8,18 @@ from __future__ import annotations
 import io
 import os
 import threading
+import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from raftcluster.mail.desk.recent import TABLE_START
+from raftcluster.mail.maillog.cluster_logs import FOLDER
+from raftcluster.mail.maillog.entry import REJECTED, MailLogEntry
+from raftcluster.mail.maillog.files import Appender
+from raftcluster.mail.maillog.settings import MailLogSettings
 from tests.monitoring import chromium
 from tests.monitoring.chromium import MARKUP, assert_accessible, expect
 from tests.support.helpers import eventually, free_ports
@@ -48,10 +53,20 @@ def smtp() -> Iterator[SmtpServer]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("desk"), 3, MailHost) as cluster:
+        log_old_deferral(cluster.nodes[0], sender="office@notary.example", recipient="ann@example.org")
         cluster.grow()
         cluster.grow()
         eventually(cluster.settled_but_for_load)
         yield cluster
+
+
+def log_old_deferral(node: Served, sender: str, recipient: str) -> None:
+    """Begin the node's mail log with a deferral of three days ago."""
+    entry = MailLogEntry(time.time() - 3 * 86_400, REJECTED, "192.0.2.25", sender=sender, recipient=recipient)
+    assert node.stop() == 0
+    with closing(Appender(node.directory / FOLDER, MailLogSettings())) as log:
+        log.append([entry])
+    node.start()
 
 
 def ask(node: Served, **mail: str) -> str:
@@ -140,8 +155,11 @@ def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -
     pass_after_wait(first, sender="booking@hotel.example", recipient="ann@example.org", client_address="203.0.113.9")
     page.set_viewport_size({"width": 1100, "height": 600})
     sign_in(page, web, "helpdesk")
-    held, waiting = search(page, web, "ann@example.org", 4, 2)
-    expect(waiting).to_contain_text(["Waited, and has passed", "Waiting after 2 attempts"])
+    held, waiting = search(page, web, "ann@example.org", 4, 3)
+    expect(waiting).to_contain_text(["Passed greylisting", "Deferred 2 times", "Never came back"])
+    expect(waiting.first).to_contain_text("may still have refused it")
+    expect(waiting.last).to_contain_text("Have the mail sent again")
+    expect(waiting.locator(".ok")).to_have_count(0)
     expect(waiting.first.locator("button, input")).to_have_count(0)
     expect(held).to_contain_text(["evening", "WON", "Malware", "Invoice"])
     held.last.get_by_role("button").click()
@@ -238,23 +256,23 @@ def test_words_are_found_and_the_page_says_what_it_has_left_out(page: Page, web:
 
 
 def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: Cluster) -> None:
-    """Only a large greylist is searched in the logs first, so the node's first answer is made an unfinished one."""
+    """Only a large greylist is searched in several parts, so the node's first answer is made an unfinished one."""
     ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
     sign_in(page, web, "ann")
     requests: list[Route] = []
     page.route("**/desk/waiting", lambda route: requests.append(route))
     page.keyboard.type("twice@\n")
     eventually(lambda: page.title() and requests)
-    unfinished = {"next": TABLE_START, "progress": 0, "without_log": ["mx3"]}
+    unfinished = {"next": bytes(16).hex(), "progress": 0, "without_log": ["mx3"]}
     requests[0].fulfill(json=web.desk("waiting", address="twice@") | unfinished)
-    expect(page.locator("#waiting-gaps")).to_contain_text("may still be missing. That includes recent mail at mx3.")
+    expect(page.locator("#waiting-gaps")).to_contain_text("may still be missing. The mail log of mx3 cannot be read")
     waiting = page.locator("#waiting-mails li")
     waiting.get_by_role("checkbox").check()
     eventually(lambda: page.title() and len(requests) == 2)
     requests[1].continue_()
     expect(page.locator("#waiting-mails-note")).to_have_text("1 mail.")
     expect(waiting.get_by_role("checkbox")).to_be_checked()
-    expect(page.locator("#waiting-gaps")).to_be_empty()
+    expect(page.locator("#waiting-gaps")).not_to_contain_text("may still be missing")
 
 
 def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: Cluster) -> None:

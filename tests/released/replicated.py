@@ -77,6 +77,7 @@ ON_STREAMS = {
     "stream field keys": "never gets it: it belongs to the kind `desk`",
     "stream field next": "never gets it: it belongs to the kind `desk`",
     "stream field text": "never gets it: it belongs to the kind `desk`",
+    "stream field lines": "ignores it in an answer of the kind `desk`, and reads `keys`",
     "stream field former": "refuses the rejoin as malformed, and changes nothing",
 }
 """Additions to streams that need no feature -> what a released node does with each."""

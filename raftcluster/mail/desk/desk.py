@@ -1,9 +1,9 @@
 """The help desk: find waiting and held mail, let it through, and release it.
 
 All its texts are for people who do not run the cluster. Greylist records and envelopes are replicated, so the node
-searches its own tables for the mail of all hosts. A search goes in steps that take turns with checks. In a large
-greylist, it begins with the records that `recent` finds. Changes name a record, never an address: the desk acts
-only on mail that has arrived.
+searches its own tables for the mail of all hosts. What has become of deferred mail is in the members' mail logs
+(`mail_search`). A search goes in steps that take turns with checks. Changes name a record, never an address: the desk
+acts only on mail that has arrived.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ import logging
 import re
 import time
 import unicodedata
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
@@ -24,7 +25,8 @@ from raftcluster.internal.reading import Reading
 from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
-from raftcluster.mail.desk.recent import RecentMail, is_log_cursor
+from raftcluster.mail.desk.mail_search import MailSearch, SearchCursor, UnfinishedSearches
+from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.desk.turns import Turns
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.api import Greylist
@@ -47,7 +49,7 @@ DESK_SEARCH_SECONDS: Final = 1.0
 DESK_SEARCH_SHARE: Final = 0.2
 """All searches of the tables together may take this share of the time. The rest is for checks."""
 DESK_SMALL_RECORDS: Final = 50_000
-"""A greylist of up to this many records is scanned within a second, so a search does without the mail logs."""
+"""A greylist of up to this many records is scanned within a second, so the rows from the logs wait for that scan."""
 
 
 log = logging.getLogger("raftcluster.web")
@@ -81,8 +83,6 @@ class _Part(NamedTuple):
     """The share of the search that is done, from 0 to 1."""
     unread: int = 0
     """This many held mails may fit, but this host cannot read their headers."""
-    without_log: Sequence[str] = ()
-    """The mail logs of these members could not be searched, so only the scan of the table finds their recent mail."""
 
 
 class Desk:
@@ -101,6 +101,7 @@ class Desk:
         self._status = status
         self._running = 0
         self._recent = recent
+        self._unfinished = UnfinishedSearches()
         self._turns = Turns(DESK_SEARCH_SHARE, time.monotonic)
         self.calls: dict[str, Callable[..., Row]] = {
             "session": lambda author: {"cluster": status()["cluster"], "name": author},
@@ -135,8 +136,8 @@ class Desk:
         finally:
             self._running -= 1
 
-    def _search(self, step: Callable[[str], _Part], after: str) -> Row:
-        """Make steps until the time of one request is over or there are enough rows, and return the answer."""
+    def _search(self, step: Callable[[str], _Part], after: str) -> _Part:
+        """Make steps until the time of one request is over or there are enough rows, and return all they found."""
         mails = list[Row]()
         unread = 0
         end = time.monotonic() + DESK_SEARCH_SECONDS
@@ -149,7 +150,7 @@ class Desk:
             if not after:
                 self._turns.skip_rest()
             if not after or len(mails) >= DESK_ROWS or time.monotonic() >= end:
-                return self._to_answer(_Part(mails, after, part.progress, unread))
+                return _Part(mails, after, part.progress, unread)
 
     def _to_answer(self, part: _Part) -> Row:
         """Return some `mails`, the `after` for the `next` call, the `progress`, and what was not searched."""
@@ -159,38 +160,56 @@ class Desk:
             "next": part.next,
             "progress": part.progress,
             "unread": part.unread,
-            "without_log": list(part.without_log),
+            "without_log": [],
             "warning": warning,
         }
 
     # --- Waiting mail
 
     def _waiting(self, author: str, address: str, after: str = "") -> Row:
-        """Search the mail that waits or has lately waited. A record may come more than once, with the same `key`."""
+        """Search the mail that has had to wait. A row replaces any earlier one with the same `mail`."""
         text = _typed_address(address)
         if _is_too_short(text):
             raise Declined("Waiting mail was not searched. Type an address, or at least three characters of one.")
         if self._greylist.settings().privacy:
             raise Declined(f"Waiting mail cannot be searched, because the setting privacy is on. {ASK_ADMINISTRATOR}")
-        answer = self._search_waiting(AddressSearch(text), after)
-        if not self._greylist.settings().replicate:
-            answer["warning"] = f"New mail is missing, because the setting replicate is off. {ASK_ADMINISTRATOR}"
+        cursor = SearchCursor.parse(after)
+        search = self._unfinished.take(cursor, text)
+        search = search or MailSearch(AddressSearch(text), self._recent, self._waiting_mail)
+        part = self._search_waiting(search, cursor)
+        answer = self._to_answer(part)
+        answer["without_log"] = sorted(search.without_log)
+        answer["warning"] = answer["warning"] or self._waiting_warning(search)
+        if part.next:
+            search.answers = (cursor.answers + 1) % 256
+            answer["next"] = SearchCursor(bytes.fromhex(part.next), cursor.search_id, search.answers).text()
+            self._unfinished.keep(cursor, text, search)
         return answer
 
-    def _search_waiting(self, search: AddressSearch, after: str) -> Row:
-        begins_in_logs = not after and self._greylist.stats()["records"] > DESK_SMALL_RECORDS
-        if begins_in_logs or is_log_cursor(after):
-            page = self._recent.page(search, after)
-            rows = self._waiting_rows(page.records)
-            return self._to_answer(_Part(rows, page.next, progress=0.0, without_log=page.without_log))
-        return self._search(partial(self._waiting_part, search), after)
+    def _search_waiting(self, search: MailSearch, cursor: SearchCursor) -> _Part:
+        rows = list[Row]()
+        if cursor.answers != search.answers:  # The page may have missed an answer.
+            rows += chain.from_iterable(search.rows.values())
+        can_scan = not search.is_in_logs
+        if not can_scan:
+            rows += search.read_logs()
+            can_scan = not search.is_in_logs and self._greylist.stats()["records"] <= DESK_SMALL_RECORDS
+        part = _Part([], cursor.key.hex(), progress=0.0)
+        if can_scan:
+            part = self._search(partial(self._waiting_part, search), part.next)
+        latest = {str(row["mail"]): row for row in rows + part.rows}
+        return part._replace(rows=list(latest.values()))
 
-    def _waiting_rows(self, records: Iterable[tuple[bytes, bytes]]) -> list[Row]:
-        return [row for key, packed in records if (row := self._waiting_mail.row(key, packed))]
+    def _waiting_warning(self, search: MailSearch) -> str:
+        if not self._greylist.settings().replicate:
+            return f"New mail cannot be let through, because the setting replicate is off. {ASK_ADMINISTRATOR}"
+        if search.is_cut_short:
+            return "So much mail fits that older mail is missing. Type both the sender and the recipient."
+        return ""
 
-    def _waiting_part(self, search: AddressSearch, after: str) -> _Part:
-        page = self._greylist.records.page(after=after, selection=search)
-        rows = self._waiting_rows(page["rows"])
+    def _waiting_part(self, search: MailSearch, after: str) -> _Part:
+        page = self._greylist.records.page(after=after, selection=search.words)
+        rows = search.add_records(self._waiting_mail.find([key for key, _ in page["rows"]]).values())
         # The keys are hashes, so the first two bytes of one tell how far the scan has come.
         return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
 
@@ -201,7 +220,7 @@ class Desk:
         if len(subject) > _TERM_CHARACTERS:
             raise Declined("Type only a few words of the subject.")
         terms = to_terms("", "", _typed_address(address), subject.strip(), since=0, before=None, exact=False)
-        return self._search(partial(self._held_part, terms._replace(by_words=True)), after)
+        return self._to_answer(self._search(partial(self._held_part, terms._replace(by_words=True)), after))
 
     def _held_part(self, terms: Terms, after: str) -> _Part:
         # The search by words is no part of the public API.

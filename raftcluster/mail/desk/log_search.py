@@ -1,4 +1,4 @@
-"""Searches this node's mail log, newest first, for the keys of the records that the help desk should look at."""
+"""Searches this node's mail log, newest first, for the greylist's entries about certain addresses."""
 
 from __future__ import annotations
 
@@ -12,21 +12,26 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.maillog.api import MailLog
-from raftcluster.mail.maillog.backwards import LogPosition, blocks_before
-from raftcluster.mail.maillog.entry import is_about_wait, parse, time_of
+from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
+from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, parse, sequence_of, time_of
 
 DESK_LOG_SECONDS: Final = 0.4
 """A member searches its mail log for this long before it answers."""
 DESK_LOG_SHARE: Final = 0.5
 """All searches of the log together may take this share of a core. A full log costs about half a second."""
-DESK_LOG_KEYS: Final = 30
-"""An answer names this many records of mail that has waited, and as many others. Each may cost a read of the disk."""
+DESK_LOG_BYTES: Final = 48_000
+"""An answer ends when its lines have this size. That is about 150 entries, and each may cost a read of a record."""
 
 
 class LogStep(NamedTuple):
     """What one step through a mail log has found."""
 
+    entries: list[MailLogEntry] | None
+    """The entries, newest first. A member of release 0.5 gives None."""
     keys: list[bytes]
+    """The keys of their records, which is all that release 0.5 gives and takes."""
+    since: float
+    """The log is read back to this time. It is 0 at the end of a log that still has its very first entry."""
     next: LogPosition | None
     """The search goes on before this position. It is None at the end."""
 
@@ -52,33 +57,40 @@ class LogSearch:
     def _step(self, search: AddressSearch, stop: LogPosition) -> LogStep:
         settings = self._greylist.settings()
         end = time.monotonic() + DESK_LOG_SECONDS
-        waited = set[bytes]()
-        # Mail that passed at once may be the retry, from another network, of mail that seems to wait.
-        others = set[bytes]()
+        entries = list[MailLogEntry]()
+        keys = set[bytes]()
+        size = 0
+        since = 0.0 if stop == END else time.time()  # This stands if there is nothing left to read.
         for begin, block in blocks_before(self._maillog.folder, stop):
             with self._turns.take():
                 for offset, line in search.candidate_lines(block):
-                    keys = waited if is_about_wait(line) else others
-                    if len(keys) < DESK_LOG_KEYS and (key := _matching_key(search, settings, line)):
+                    if (entry := parse(line)) and (key := _matching_key(search, settings, entry)):
+                        if size >= DESK_LOG_BYTES:
+                            behind_line = LogPosition(begin.file, begin.offset + offset + len(line) + 1)
+                            return LogStep(entries, sorted(keys), entries[-1].time, behind_line)
+                        entries.append(entry._replace(helo="", instance=""))
                         keys.add(key)
-                    if len(waited) == DESK_LOG_KEYS:
-                        return LogStep([*waited, *others], LogPosition(begin.file, begin.offset + offset))
-            oldest = time_of(block)
-            if oldest is not None and oldest < time.time() - settings.window:
-                break
+                        size += len(line)
+            if sequence_of(block) == 1:
+                return LogStep(entries, sorted(keys), 0.0, None)
+            since = time_of(block) or since or time.time()
             if time.monotonic() >= end:
-                return LogStep([*waited, *others], begin)
-        return LogStep([*waited, *others], None)
+                return LogStep(entries, sorted(keys), since, begin)
+        return LogStep(entries, sorted(keys), since, None)
 
 
-def _matching_key(search: AddressSearch, settings: Settings, line: bytes) -> bytes | None:
-    """Return the key of the record for the mail in this line, if the search selects that mail."""
-    entry = parse(line)
-    if entry is None:
-        return None
+def logged_triplet(entry: MailLogEntry, settings: Settings) -> Triplet | None:
+    """Return the triplet of an entry, or None if it has no client address or no recipient."""
     try:
-        triplet = Triplet.of(settings, entry.client, entry.sender, entry.recipient).pack()
-    except Rejected:  # The entry has no client address or no recipient.
+        return Triplet.of(settings, entry.client, entry.sender, entry.recipient)
+    except Rejected:
         return None
-    key = key_of(triplet)
-    return key if search.matches(key, triplet) else None
+
+
+def _matching_key(search: AddressSearch, settings: Settings, entry: MailLogEntry) -> bytes | None:
+    """Return the key of the record for the mail in this entry, if the search selects that mail."""
+    if entry.category != GREYLISTING or (triplet := logged_triplet(entry, settings)) is None:
+        return None
+    packed = triplet.pack()
+    key = key_of(packed)
+    return key if search.matches(key, packed) else None

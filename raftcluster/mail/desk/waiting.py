@@ -2,26 +2,45 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
+from raftcluster.mail.desk.history import DeferredMail, FoundRecord, History
+from raftcluster.mail.desk.log_search import logged_triplet
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.envelope.addresses import plain_address
 from raftcluster.mail.greylist.lists.helped import helped_comment, helped_networks
 from raftcluster.mail.greylist.lists.index import LISTED
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, Triplet, key_of, triplet_of
-from raftcluster.mail.greylist.records.wait_states import count_deferrals
+from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.maillog.waits import RETRY_HOURS, is_retry_overdue
 from raftcluster.mail.text import printable
 
 DESK_ALLOW_SECONDS: Final = 86_400
 """A sender that was let through stays allowed for a day, since mail servers retry within hours."""
 
+_READ_KEYS: Final = 8
+"""One read looks up this many records. Checks wait meanwhile, and the records may have to come from the disk."""
+
 _LET_THROUGH: Final = "Sender is let through"
 _ARRIVES: Final = "The mail arrives when the sender’s server tries again, usually within an hour."
+_SEND_AGAIN: Final = (
+    f"The sender’s server has not tried again for {RETRY_HOURS} hours or more. Have the mail sent again."
+)
+_CLICK_FIRST: Final = "Let it through first, so that it does not wait again."
+_IF_AGAIN: Final = "If that waits too, let it through and have it sent once more."
+_UNLOGGED: Final = "A retry may be missing from the mail logs. If the mail has not arrived, have it sent again."
+_OTHER_PASS: Final = (
+    "Mail with these addresses has since passed from another server. If this one has not arrived, have it sent again."
+)
+_MAY_BE_REFUSED: Final = (
+    "The mail server may still have refused it, so check the recipient’s address. "
+    "It may also be held, or be in a Junk folder."
+)
 _MAY_WAIT: Final = "If the administrator has a rule for that server, the mail still waits as long as usual."
 
 
@@ -32,44 +51,67 @@ class WaitingMail:
         self._greylist = greylist
         self._states = greylist._wait_states  # noqa: SLF001 - It is no part of the public API.
 
-    def row(self, key: bytes, packed: bytes) -> Row | None:
-        """Return the row for a stored record, or `None` if the desk says nothing of it.
+    def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
+        """Return the record for each key, or None if there is no living record of a mail."""
+        found: dict[bytes, FoundRecord | None] = dict.fromkeys(keys)
+        for start in range(0, len(keys), _READ_KEYS):
+            for key, (record, has_passed) in self._states.find(keys[start : start + _READ_KEYS]).items():
+                if (triplet := triplet_of(record.triplet)) and triplet.network != ANY_NETWORK:
+                    found[key] = FoundRecord(triplet, record, has_passed)
+        return found
 
-        `passed` is the time at which the mail has passed, or 0 while it waits. Mail that has passed without a wait has
-        only `mail` and `time`, because it may be the retry of mail that has waited under another record.
-        """
-        record = Record.unpack(packed)
-        if (triplet := triplet_of(record.triplet)) is None or triplet.network == ANY_NETWORK:
+    def rows(self, histories: Mapping[bytes, History], logged_since: float) -> Iterator[tuple[bytes, list[Row]]]:
+        """Yield each envelope with the rows of its mails, newest first. Passed mail is shown for one window."""
+        if not histories:
+            return
+        settings = self._greylist.settings()
+        now = self._states.now() / 1000
+        for envelope, history in histories.items():
+            if open_times := [mail.deferral.time for mail in history.mails(logged_since) if not mail.passed]:
+                self._add_records(history, settings, since=min(open_times))
+            mails = [each for each in history.mails(logged_since) if not 0 < each.passed <= now - settings.window]
+            mails.sort(key=lambda mail: mail.passed or mail.deferral.time, reverse=True)
+            yield envelope, [row for mail in mails if (row := self._row(mail, settings, now))]
+
+    def _add_records(self, history: History, settings: Settings, since: float) -> None:
+        """Look up the records of the attempts from this time on."""
+        triplets = (logged_triplet(entry, settings) for entry in history.entries if entry.time >= since)
+        keys = {key_of(triplet.pack()) for triplet in triplets if triplet}
+        history.records |= self.find(sorted(keys - history.records.keys()))
+
+    def _row(self, mail: DeferredMail, settings: Settings, now: float) -> Row | None:
+        """Return the row of a mail. `passed` is a time or 0, and a row without a `state` gets the button."""
+        triplet = mail.waiting.triplet if mail.waiting else logged_triplet(mail.deferral, settings)
+        if triplet is None:
             return None
-        if (state := self._states.of(record)) is None:
-            return None
-        envelope = plain_address(triplet.sender) + b"\0" + plain_address(triplet.recipient)
-        row: Row = {"mail": key_of(envelope).hex(), "time": record.last}
-        if not state.has_waited:
-            return row
-        if not state.is_waiting:
-            words = "Waited, and has passed"
-        elif record.passed:
-            words = _LET_THROUGH
-        elif self._is_listed(triplet):
-            words = "Must wait, by the administrator’s rule"
-        elif printable(triplet.network) in self._greylist.lists.index().helped.networks(triplet.sender):
-            words = _LET_THROUGH
-        else:
-            words = ""
+        state = self._state(mail.waiting) if mail.waiting else None
+        outcome, advice = _outcome_and_advice(mail, now, has_button=state == "")
         return {
-            **row,
             **{name: printable(part) for name, part in triplet._asdict().items()},
-            "key": key.hex(),
-            "attempts": count_deferrals(record),
-            "passed": 0 if state.is_waiting else record.last,
-            "state": words,
-            "is_done": words == _LET_THROUGH or not state.is_waiting,
+            "time": int(1000 * (mail.passed or mail.deferral.time)),
+            "key": key_of(triplet.pack()).hex(),
+            "attempts": mail.attempts,
+            "passed": int(1000 * mail.passed),
+            "outcome": outcome,
+            "advice": advice,
+            "state": outcome if state is None else state,
+            "is_done": state == _LET_THROUGH or bool(mail.passed),
         }
+
+    def _state(self, waiting: FoundRecord) -> str:
+        triplet = waiting.triplet
+        if waiting.record.passed:
+            return _LET_THROUGH
+        if self._is_listed(triplet):
+            return "Must wait, by the administrator’s rule"
+        if printable(triplet.network) in self._greylist.lists.index().helped.networks(triplet.sender):
+            return _LET_THROUGH
+        return ""
 
     def let_through(self, author: str, key: str) -> Row:
         """Make the triplet of the row with this `key` known, and allow its sender for a day."""
         record, triplet = self._find_waiting(key)
+        text = _SEND_AGAIN if is_retry_overdue(record.last / 1000, self._states.now() / 1000) else _ARRIVES
         if not record.passed:
             if self._is_listed(triplet):
                 raise Declined(f"A rule makes this mail wait. {ASK_ADMINISTRATOR}")
@@ -80,18 +122,16 @@ class WaitingMail:
                 # yields to such a rule. Otherwise it lets the mail pass, which then makes the triplet known.
                 if not is_audited:
                     raise Declined(f"A rule may make this mail wait. {ASK_ADMINISTRATOR}")
-                return {"state": _LET_THROUGH, "text": f"{_ARRIVES} {_MAY_WAIT}"}
+                return {"state": _LET_THROUGH, "text": f"{text} {_MAY_WAIT}"}
             why = None if is_audited else (f"a pass for {printable(triplet.sender):.100}", author, reason)
             self._states.make_known(bytes.fromhex(key), record, why, DESK_CHANGE_SECONDS)
-        return {"state": _LET_THROUGH, "text": _ARRIVES}
+        return {"state": _LET_THROUGH, "text": text}
 
     def _find_waiting(self, key: str) -> tuple[Record, Triplet]:
         with suppress(ValueError):
-            record = self._states.find(bytes.fromhex(key))
-            if record and (triplet := triplet_of(record.triplet)):
-                state = self._states.of(record)
-                if state and state.is_waiting:
-                    return record, triplet
+            [found] = self.find([bytes.fromhex(key)]).values()
+            if found and not found.has_passed:
+                return found.record, found.triplet
         raise Declined("This mail is no longer waiting. Search again.")
 
     def _is_listed(self, triplet: Triplet) -> bool:
@@ -126,6 +166,16 @@ class WaitingMail:
                 raise
             return False
         return True
+
+
+def _outcome_and_advice(mail: DeferredMail, now: float, *, has_button: bool) -> tuple[str, str]:
+    if mail.passed:
+        return "Passed greylisting", _MAY_BE_REFUSED
+    if not is_retry_overdue(mail.deferral.time, now):
+        return "Waiting", ""
+    if mail.has_other_pass or not mail.is_fully_logged:
+        return "No retry is known", _OTHER_PASS if mail.has_other_pass else _UNLOGGED
+    return "Never came back", f"{_SEND_AGAIN} {_CLICK_FIRST if has_button else _IF_AGAIN}"
 
 
 def _sender_pattern(sender: bytes) -> str:

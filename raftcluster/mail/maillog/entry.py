@@ -103,7 +103,6 @@ _END: Final = 253_402_300_800
 """`datetime` has no later year than 9999."""
 _START: Final = b'{"sequence":'
 _TIME: Final = re.compile(rb'\{"sequence":\d+,"time":(\d{1,11}(?:\.\d+)?),')
-_ABOUT_WAIT: Final = re.compile(f',"action":"{REJECTED}|,"reason":"waited"'.encode())
 _JSON_SPACE: Final = b" \t\r\n"
 _decode_json: Final = json.JSONDecoder().raw_decode
 """`json.loads` would first guess the encoding and search for white space, which takes a third of its time."""
@@ -175,11 +174,6 @@ def time_of(line: bytes) -> float | None:
     if found := _TIME.match(line):
         return float(found[1])
     return None if (entry := parse(line)) is None else entry.time
-
-
-def is_about_wait(line: bytes) -> bool:
-    """Say, without parsing the line, whether its mail was deferred or has passed after its wait."""
-    return _ABOUT_WAIT.search(line) is not None
 
 
 def parse(line: bytes) -> MailLogEntry | None:

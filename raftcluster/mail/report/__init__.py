@@ -1,5 +1,5 @@
 """The report on greylisting, made of the mail log.
 
-Begin with `figures`, which counts. `waits` follows each deferred mail to its end, `rows` has the keys, `tables` words
-the figures, and `page` draws them. `web/` is the report's card on the status page.
+Begin with `figures`, which counts the mails that `maillog.waits` finds. `rows` has the keys, `tables` words the
+figures, and `page` draws them. `web/` is the report's card on the status page.
 """

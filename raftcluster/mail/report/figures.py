@@ -20,15 +20,13 @@ from typing import Final
 from raftcluster.internal.arguments import invalid
 from raftcluster.mail.maillog.entry import GREYLISTING, PASSED, MailLogEntry
 from raftcluster.mail.maillog.merge import Batches, Logged, to_batch
+from raftcluster.mail.maillog.waits import SILENCE_SECONDS, MailWait, OpenWaits, is_retry_overdue
 from raftcluster.mail.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
-from raftcluster.mail.report.waits import SILENCE_SECONDS, MailWait, OpenWaits
 
 REPORT_CLIENTS: Final = 30_000
 """A report ranks this many clients by their mail that never came back."""
 
 
-RETRY_HOURS: Final = 4
-"""A mail counts as `waiting` for this long after its last attempt, then as `stopped`."""
 WAIT_BOUNDS: Final = (60, 300, 600, 1_800, 3_600, 14_400)
 HOURLY_SECONDS: Final = 3 * 86_400
 """The longest period that is also counted by hours."""
@@ -160,7 +158,7 @@ class _Figures:
                 tally.waits[wait.seconds] += 1
                 self._causes[wait.why] += 1
                 self._rank(self._longest, wait)
-        elif self._now - wait.last < RETRY_HOURS * 3_600:
+        elif not is_retry_overdue(wait.last, self._now):
             if self._count(wait.node, wait.began, "waiting"):
                 self._rank(self._waiting, wait)
         elif self._count(wait.node, wait.began, "stopped"):

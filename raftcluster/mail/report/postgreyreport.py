@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from raftcluster.mail.maillog.merge import Batches, greylist_entries
 from raftcluster.mail.maillog.postgrey import reject_line
-from raftcluster.mail.report.waits import MailWait, OpenWaits
+from raftcluster.mail.maillog.waits import MailWait, OpenWaits
 
 
 def postgreyreport_lines(batches: Batches) -> Iterator[str]:

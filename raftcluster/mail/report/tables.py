@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from raftcluster.mail.report.figures import RETRY_HOURS, local
+from raftcluster.mail.maillog.waits import RETRY_HOURS
+from raftcluster.mail.report.figures import local
 from raftcluster.mail.report.rows import OUTCOMES, Counts, FirstAttempt, GreylistReport, StoppedRow
 
 LABELS: Final = dict(zip(OUTCOMES, ("passed at once", "delayed", "still waiting", "never came back"), strict=True))

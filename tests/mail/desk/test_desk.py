@@ -19,7 +19,7 @@ import raftcluster
 from raftcluster import Service
 from raftcluster.cli.main import main
 from raftcluster.errors import Rejected
-from raftcluster.mail.desk import desk
+from raftcluster.mail.desk import desk, recent
 from raftcluster.mail.desk import waiting as waiting_mail
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.greylist.machine.record import Record
@@ -52,7 +52,8 @@ def service(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer, lmtp: in
     path = tmp_path_factory.mktemp("desk")
     raftcluster.init(path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     places = {"web": "127.0.0.1:0", "quarantine": f"127.0.0.1:{lmtp}", "release": f"127.0.0.1:{smtp.port}"}
-    with Service(path, policy=None, ready_seconds=60, **places) as service:
+    with Service(path, policy=None, ready_seconds=60, **places) as service, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(recent, "DESK_MEMBER_SECONDS", 30)
         yield service
 
 
@@ -62,7 +63,9 @@ def web(service: Service) -> WebClient:
 
 
 def check(node: raftcluster.Node, sender: str, recipient: str, client: str = "192.0.2.1") -> str:
-    return node.greylist.check(client=client, sender=sender, recipient=recipient, deadline=30).action
+    verdict = node.greylist.check(client=client, sender=sender, recipient=recipient, deadline=30)
+    assert node.maillog.flush(60)
+    return verdict.action
 
 
 def found(web: WebClient, kind: str, address: str) -> list[Any]:
@@ -71,7 +74,7 @@ def found(web: WebClient, kind: str, address: str) -> list[Any]:
         part = web.desk(kind, address=address, after=after)
         mails += part["mails"]
         if not (after := part["next"]):
-            return mails
+            return list({row["mail"]: row for row in mails}.values()) if kind == "waiting" else mails
 
 
 def test_a_desk_token_opens_the_desk_and_nothing_else(service: Service, web: WebClient) -> None:
@@ -139,13 +142,12 @@ def test_a_sender_that_reads_as_a_pattern_is_not_let_through(service: Service, w
     assert service.node.greylist.lists.revision() == revision
 
 
-def test_mail_that_has_passed_is_given_without_addresses(service: Service, web: WebClient) -> None:
+def test_mail_that_has_passed_without_a_wait_is_not_given(service: Service, web: WebClient) -> None:
     check(service.node, "pool@example.net", "hal@example.org")
     now, triplet = int(time.time() * 1000), Triplet(b"198.51.100.0/24", b"pool@example.net", b"hal@example.org").pack()
     record = Record(now - 9000, now - 9000, now + 3_600_000, True, ((b"mx1", 0, 1),), triplet)
     service.node.greylist.records.put([[key_of(triplet), 0, record.pack()]])
-    passed, waiting = sorted(found(web, "waiting", "hal@"), key=len)
-    assert passed == {"mail": waiting["mail"], "time": now - 9000}
+    assert [row["network"] for row in found(web, "waiting", "hal@")] == ["192.0.2.0/24"]
 
 
 def test_a_rule_of_the_administrator_stays(service: Service, web: WebClient) -> None:
@@ -271,7 +273,7 @@ def test_a_search_comes_in_parts(service: Service, web: WebClient, monkeypatch: 
         with monkeypatch.context() as patch:
             patch.setattr(desk, limit, 0)
             part = web.desk("waiting", address="many@")
-            assert len(part["mails"]) <= 2 and part["next"]
+            assert part["next"]
             assert len({each["recipient"] for each in found(web, "waiting", "many@")}) == 6
 
 

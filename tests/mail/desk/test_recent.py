@@ -1,4 +1,4 @@
-"""In a large greylist, the help desk begins with the mail that the members' logs name."""
+"""The help desk reads the members' mail logs before it scans the records."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftcluster import Node, Service, codec
-from raftcluster.mail.desk import desk, log_search, recent
+from raftcluster.mail.desk import desk, log_search, mail_search, recent
 from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
 from raftcluster.mail.maillog.entry import MailLogEntry
 from tests.support.clusters import Cluster
@@ -36,16 +36,22 @@ class TwoHosts(NamedTuple):
         assert self.far.maillog.flush()
         self.near.greylist.stats(consistency="linearizable")
 
-    def from_logs(self, text: str) -> list[Any]:
-        """Return the rows that come before the scan of the table begins."""
-        parts = [self.web.desk("waiting", address=text)]
-        while parts[-1]["next"] != recent.TABLE_START:
-            assert parts[-1]["next"]
+    def parts(self, text: str, after: str = "") -> list[Any]:
+        parts = [self.web.desk("waiting", address=text, after=after)]
+        while parts[-1]["next"]:
             parts.append(self.web.desk("waiting", address=text, after=parts[-1]["next"]))
-        return [row for part in parts for row in part["mails"]]
+        return parts
+
+    def from_logs(self, text: str, after: str = "") -> list[Any]:
+        """Return the rows that come before the scan of the table begins."""
+        return [row for part in self.parts(text, after) if not part["progress"] for row in part["mails"]]
 
     def from_table(self, text: str) -> list[Any]:
-        return list(self.web.desk("waiting", address=text, after=recent.TABLE_START)["mails"])
+        """Return the rows that are found while the log of `far` is switched off."""
+        self.far.config.local.set("local/maillog/enabled", False)
+        parts = self.parts(text)
+        self.far.config.local.set("local/maillog/enabled", True)
+        return [row for part in parts for row in part["mails"]]
 
 
 @pytest.fixture(scope="module")
@@ -53,6 +59,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoHosts]:
     with Cluster(tmp_path_factory.mktemp("recent"), 2) as cluster, pytest.MonkeyPatch.context() as patch:
         patch.setattr(desk, "DESK_SMALL_RECORDS", -1)
         patch.setattr(recent, "DESK_MEMBER_SECONDS", 30)
+        patch.setattr(log_search, "DESK_LOG_SECONDS", 30)
         cluster.stop(0)
         with Service(cluster.path(0), policy=None, web="127.0.0.1:0", ready_seconds=60) as service:
             yield TwoHosts(WebClient(cluster.path(0)), service.node, cluster.nodes[1])
@@ -77,7 +84,7 @@ def test_another_hosts_log_gives_the_row_that_the_table_gives(
     for text in texts:
         [row] = hosts.from_table(text)
         assert row["recipient"] == recipient
-        assert hosts.from_logs(text) == [row]
+        assert hosts.from_logs(text) == [row | {"time": pytest.approx(row["time"], abs=60_000)}]
         assert hosts.from_logs(f"{text} absent") == []
         assert hosts.from_table(f"{text} absent") == []
 
@@ -85,17 +92,50 @@ def test_another_hosts_log_gives_the_row_that_the_table_gives(
 def test_the_newest_mail_comes_first(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
     recipients = [f"user{n}@example.org" for n in range(4)]
     hosts.defer("round@letter.example", *recipients)
-    monkeypatch.setattr(log_search, "DESK_LOG_KEYS", 1)
+    monkeypatch.setattr(log_search, "DESK_LOG_BYTES", 1)
     assert [row["recipient"] for row in hosts.from_logs("round@")] == recipients[::-1]
-    monkeypatch.setattr(recent, "DESK_LOG_ROUNDS", 2)
-    assert len(hosts.from_logs("round@")) == 2
-    assert len(hosts.from_table("round@")) == 4
+    monkeypatch.setattr(mail_search, "DESK_ENTRIES", 2)
+    parts = hosts.parts("round@")
+    assert sum(len(part["mails"]) for part in parts if not part["progress"]) == 2
+    assert sum(len(part["mails"]) for part in parts) == 4
+    assert "older mail is missing" in parts[-1]["warning"]
 
 
-def test_nothing_is_shown_that_only_the_log_knows(hosts: TwoHosts) -> None:
-    hosts.defer("forgotten@secret.example", "al@example.org")
-    hosts.far.greylist.records.forget(sender="forgotten@secret.example")
-    hosts.far.maillog.write("virus", "Rejected", sender="scanned@secret.example")
+def test_a_deferral_is_not_shown_before_the_other_log_is_read_back_to_it(
+    hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mail = {"client": "192.0.2.1", "sender": "split@seven.example"}
+    hosts.near.maillog.write("greylisting", "Rejected", recipient="user0@example.org", **mail)
+    assert hosts.near.maillog.flush(60)
+    for n in range(4):
+        hosts.far.maillog.write("greylisting", "Verified", recipient=f"user{n}@example.org", **mail)
+    hosts.settle()
+    monkeypatch.setattr(log_search, "DESK_LOG_BYTES", 1)
+    assert [row["outcome"] for row in hosts.from_logs("split@")] == ["Passed greylisting"]
+
+
+def test_no_row_is_lost_with_an_answer_or_with_the_search(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts.defer("lost@eight.example", *(f"user{n}@example.org" for n in range(3)))
+    monkeypatch.setattr(log_search, "DESK_LOG_BYTES", 1)
+    cursor = hosts.web.desk("waiting", address="lost@")["next"]
+    hosts.web.desk("waiting", address="lost@", after=cursor)
+    rows = hosts.from_logs("lost@", cursor)
+    assert len(rows) == 3
+    assert hosts.from_logs("lost@", cursor) == rows  # The node has dropped the search at its end.
+
+
+def test_a_member_that_gives_only_keys_is_named_and_its_waiting_mail_comes_first(
+    hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hosts.defer("released@nine.example", "al@example.org")
+    to_step = recent._to_step
+    monkeypatch.setattr(recent, "_to_step", lambda answer: to_step({"keys": answer["keys"], "next": answer["next"]}))
+    assert [row["outcome"] for row in hosts.from_logs("released@")] == ["Waiting"]
+    assert hosts.parts("released@")[-1]["without_log"] == [hosts.far.name]
+
+
+def test_only_mail_that_greylisting_has_deferred_is_shown(hosts: TwoHosts) -> None:
+    hosts.far.maillog.write("virus", "Rejected", client="192.0.2.1", sender="a@secret.example", recipient="al@b.org")
     verdict = hosts.far.greylist.check(
         client="192.0.2.1", sender="a@secret.example", recipient="postmaster@example.org"
     )
@@ -135,14 +175,14 @@ def test_a_host_that_is_late_is_asked_again(hosts: TwoHosts, monkeypatch: pytest
         part = hosts.web.desk("waiting", address="late@")
     disk_answers.set()
     assert part["mails"] == []
-    assert recent.is_log_cursor(part["next"])
-    assert len(hosts.web.desk("waiting", address="late@", after=part["next"])["mails"]) == 1
+    assert len(hosts.from_logs("late@", part["next"])) == 1
 
 
-def test_a_damaged_cursor_is_refused(hosts: TwoHosts) -> None:
-    values = [1, [1, 2], ["1", {}], [1, {"mx": [1]}], [1, {"mx": [1, 0.5]}]]
-    for damage in ("?", "c1", *(codec.pack(value).hex() for value in values)):
-        assert hosts.web.desk("waiting", address="abc", after=recent.TABLE_START + damage).startswith("422")
+def test_the_cursor_of_an_older_release_is_taken(hosts: TwoHosts) -> None:
+    hosts.defer("balanced@ten.example", "al@example.org")
+    start = bytes(15).hex()
+    for cursor in (start, start + codec.pack([1, {"mx": [1, 0]}]).hex(), "80" * 16):
+        assert len(hosts.from_logs("balanced@", cursor)) == 1
 
 
 def test_a_log_is_read_backwards_across_files_and_damage(tmp_path: Path) -> None:

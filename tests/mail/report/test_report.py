@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 
 from raftcluster import Rejected, greylist_report, postgrey_lines, postgreyreport_lines, report_html
+from raftcluster.mail.maillog import waits as report_waits
 from raftcluster.mail.maillog.entry import DROPPED, LOG, NOT_VERIFIED, PASSED, REJECTED, VERIFIED, MailLogEntry
 from raftcluster.mail.maillog.merge import Batch, Logged, Notice
+from raftcluster.mail.maillog.waits import OpenWaits
 from raftcluster.mail.report import figures
-from raftcluster.mail.report import waits as report_waits
 from raftcluster.mail.report.rows import OUTCOMES
-from raftcluster.mail.report.waits import OpenWaits
 from tests.support.zones import BERLIN, zone
 
 START = datetime(2024, 10, 26, tzinfo=UTC).timestamp()

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import count
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import dns.rcode
 import pytest
 
+from raftcluster.mail.maillog import api as maillog_api
 from raftcluster.mail.policy.extension import PolicySettings
 from raftcluster.testing import Cluster
 from raftcluster.transport import sockets
@@ -51,6 +54,7 @@ class DeskSite:
         self.greylist = cluster[0].greylist
         self._instances = count()
         self._loop = running.enter_context(asyncio.Runner())
+        self._shown_since = 0
         self._postfix = []
         self._routes = []
         for node in cluster:
@@ -68,6 +72,7 @@ class DeskSite:
             if not entry["expired"]:
                 self.greylist.lists.remove(entry["effect"], entry["kind"], entry["pattern"])
         self.greylist.configure(dict.fromkeys(self.greylist.settings().values()) | {"life": LIFE} | settings)
+        self._shown_since = self.now() - DAY * 1000
 
     def advance(self, seconds: float) -> None:
         """Move the clock, without the waits of `Cluster.advance`, which would be most of the cost of a week."""
@@ -107,19 +112,17 @@ class DeskSite:
         return json.loads(self._loop.run(route.body("carla", json.dumps(arguments).encode())))
 
     def search(self, address: str, at: int = 0) -> list[dict[str, Any]]:
-        """Return the rows that the page shows: the latest about each mail, with any later pass."""
+        """Return the rows that the page shows about the mail since `reset`, newest first."""
+        for node in self.cluster:
+            assert node.maillog.flush(PATIENCE_SECONDS)
         part = self.desk("waiting", at, address=address)
         rows = part["mails"]
         while part["next"]:
             part = self.desk("waiting", at, address=address, after=part["next"])
             rows += part["mails"]
-        shown = {}
-        for row in sorted(rows, key=lambda row: (row["time"], "recipient" not in row)):
-            if "recipient" in row:
-                shown[row["mail"]] = {"passed": 0, **row}
-            elif row["mail"] in shown and not shown[row["mail"]]["passed"]:
-                shown[row["mail"]]["passed"] = row["time"]
-        return list(shown.values())
+        latest = {row["mail"]: row for row in rows}
+        shown = [row for row in latest.values() if "recipient" in row and row["time"] >= self._shown_since]
+        return sorted(shown, key=lambda row: row["time"], reverse=True)
 
 
 def pretend_member_address(patch: pytest.MonkeyPatch) -> None:
@@ -135,12 +138,17 @@ def pretend_member_address(patch: pytest.MonkeyPatch) -> None:
 @contextmanager
 def open_site() -> Iterator[DeskSite]:
     with ExitStack() as running:
-        pretend_member_address(running.enter_context(pytest.MonkeyPatch.context()))
+        patch = running.enter_context(pytest.MonkeyPatch.context())
+        pretend_member_address(patch)
+        patch.setattr("raftcluster.mail.maillog.writer.GATHER_SECONDS", 0.001)
+        patch.setattr("raftcluster.mail.desk.recent.DESK_MEMBER_SECONDS", PATIENCE_SECONDS)
         names = running.enter_context(NameServer())
         for result, terms in SPF_TERMS.items():
             names.spf(f"spf-{result}.example", terms)
         names.codes["spf-temperror.example"] = dns.rcode.SERVFAIL
         site = DeskSite(running.enter_context(Cluster(2, replay=False, nameservers=names.address)), running)
+        # The mail log has the time of its host, which must move with that of the cluster.
+        patch.setattr(maillog_api, "time", SimpleNamespace(time=lambda: time.time() + site.cluster._advanced_ms / 1000))
         for at in (0, 1):
             relayed = Attempt(MEMBER, "unknown", "first@spf-none.example", "first@start.example")
             eventually(lambda at=at, relayed=relayed: site.send(relayed, at) == "pass")

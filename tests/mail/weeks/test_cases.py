@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from raftcluster import Mail
 from raftcluster.errors import Rejected
+from raftcluster.mail.maillog import api as maillog_api
 from raftcluster.testing import Cluster
 from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, Attempt, DeskSite, open_site, pretend_member_address
 from tests.support.helpers import eventually
@@ -204,3 +206,90 @@ def test_the_desk_says_that_it_does_not_see_unshared_triplets(site: DeskSite) ->
     site.greylist.configure({"replicate": False})
     assert "replicate is off" in site.desk("waiting", address="boss@")["warning"]
     site.greylist.configure({"replicate": None})
+
+
+def outcomes(site: DeskSite) -> list[str]:
+    return [row["outcome"] for row in site.search("boss@")]
+
+
+@contextmanager
+def without_log(site: DeskSite, at: int) -> Iterator[None]:
+    site.cluster[at].config.local.set("local/maillog/enabled", False)
+    try:
+        yield
+    finally:
+        site.cluster[at].config.local.set("local/maillog/enabled", True)
+
+
+def test_mail_that_never_came_back_is_shown_after_its_record_has_expired(site: DeskSite) -> None:
+    site.send(MAIL, at=1)
+    site.advance(3 * HOUR)
+    assert outcomes(site) == ["Waiting"]
+    site.advance(20 * DAY)
+    [row] = site.search("boss@")
+    assert row["state"] == "Never came back"
+    assert "Have the mail sent again" in row["advice"]
+
+
+def test_a_click_after_30_hours_promises_nothing_and_lets_the_next_mail_pass(site: DeskSite) -> None:
+    site.send(MAIL)
+    site.advance(30 * HOUR)
+    [row] = site.search("boss@")
+    assert row["outcome"] == "Never came back"
+    assert site.desk("let-through", key=row["key"])["text"].endswith("Have the mail sent again.")
+    assert site.send(MAIL) == "pass"
+
+
+def test_the_desk_does_not_claim_that_passed_mail_was_accepted(site: DeskSite) -> None:
+    site.send(MAIL)
+    site.advance(HOUR)
+    site.send(MAIL, at=1)
+    [row] = site.search("boss@")
+    assert row["state"] == "Passed greylisting"
+    assert "may still have refused it" in row["advice"]
+
+
+def test_a_mail_goes_on_waiting_while_another_passes_from_a_known_network(site: DeskSite) -> None:
+    for pause in (HOUR, 3 * DAY):
+        site.send(MAIL)
+        site.advance(pause)
+    assert site.send(MAIL._replace(client="198.18.2.7", name="mail.two.com")) == "defer"
+    site.advance(60)
+    assert site.send(MAIL, at=1) == "pass"
+    [row] = site.search("boss@")
+    assert (row["network"], row["outcome"], row["state"]) == ("198.18.2.0/24", "Waiting", "")
+    site.advance(5 * HOUR)
+    assert outcomes(site) == ["No retry is known"]
+
+
+def test_a_sender_from_the_training_is_shown_when_it_passes_after_a_wait(site: DeskSite) -> None:
+    site.greylist.configure({"training": True})
+    site.send(MAIL)
+    site.advance(10)
+    site.greylist.configure({"training": False})
+    assert site.send(MAIL) == "defer"
+    site.advance(HOUR)
+    site.send(MAIL)
+    assert outcomes(site) == ["Passed greylisting"]
+
+
+@pytest.mark.parametrize("first_at", [0, 1])
+@pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7")])
+def test_a_pass_at_a_host_without_a_log_ends_the_wait(site: DeskSite, retry: Attempt, first_at: int) -> None:
+    with without_log(site, 1):
+        site.send(MAIL, at=first_at)
+        assert outcomes(site) == ["Waiting"]
+        site.advance(5 * HOUR)
+        assert outcomes(site) == ["No retry is known"]
+        assert site.send(retry, at=1) == "pass"
+        assert outcomes(site) == []
+
+
+@pytest.mark.parametrize("skew", [-600, 600])
+def test_mail_at_a_host_with_a_wrong_clock_has_one_row_with_a_button(
+    site: DeskSite, skew: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = maillog_api.time.time
+    monkeypatch.setattr(maillog_api.time, "time", lambda: clock() + skew)
+    site.send(MAIL)
+    assert [(row["attempts"], row["state"]) for row in site.search("boss@")] == [(1, "")]

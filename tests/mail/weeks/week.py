@@ -7,8 +7,7 @@ greylist; `test_cases.py` has such senders.
 from __future__ import annotations
 
 import heapq
-import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -29,6 +28,10 @@ SETTINGS = {
     "exempt_providers": [True, False],
     "recipients": ["all", "all", "opted-in"],
 }
+NO_RETRY_MS = 4 * HOUR * 1000
+"""The manual says that a mail never came back if it was last deferred this long ago."""
+SAME_MAIL_MS = 48 * HOUR * 1000
+"""After a silence of this length, the next attempt is another mail."""
 MARGIN_MS = 60_000
 """Real time passes, too. So nothing is judged that changes within this time."""
 
@@ -39,6 +42,7 @@ class Sender:
     spf: str
     address: str
     hosts: list[tuple[str, str]]
+    retries: bool = True
 
 
 def draw_sender(chance: Random, number: int, name: str) -> Sender:
@@ -60,17 +64,29 @@ def draw_sender(chance: Random, number: int, name: str) -> Sender:
 
 
 @dataclass
+class Wait:
+    """A mail that was deferred."""
+
+    deferred: int
+    """The time of its last deferral."""
+    client: str
+    """The client of that deferral."""
+    expires: int
+    """The end of its window."""
+    passed: int = 0
+    is_retry_plain: bool = True
+    """False if it has passed from a host that only SPF links to the one before. The log does not have that link."""
+
+
+@dataclass
 class Page:
     """What the book has about the mail of one sender address to one recipient."""
 
     sender: Sender
+    waits: list[Wait] = field(default_factory=list)
     began: int = 0
-    """The time of the deferral that began the last wait."""
-    deferred: int = 0
-    """The time of the last deferral."""
-    passes: list[tuple[int, int]] = field(default_factory=list)
-    """For each pass since then, the times just before and just after it."""
-    began_in_training: bool = False
+    """The time at which the greylist last took the mail for new."""
+    passes: list[int] = field(default_factory=list)
     is_helped: bool = False
 
 
@@ -93,13 +109,13 @@ class Week:
 
     def run(self) -> None:
         chance = self._chance
-        began = time.time()
         settings = {name: chance.choice(values) for name, values in SETTINGS.items() if chance.random() < 0.15}
         settings.setdefault("auto_allow", chance.choice([1, 5]))  # A week has too few mails to reach the default.
         self._site.reset(window=self._window // 1000, **settings)
         self.story.append(f"{settings}, window {self._window}")
         for number, name in enumerate(("anna", "bert", "cleo")):
             sender = draw_sender(chance, number, name)
+            sender.retries = sender.kind != "bot" and chance.random() < 0.75
             for _ in range(3):
                 self._plan(chance.randrange(7 * DAY), partial(self._write, sender))
         self._plan(chance.randrange(7 * DAY), partial(self._configure, "training", False))
@@ -109,7 +125,7 @@ class Week:
             self._second = second
             event()
         self._judge_desk()
-        self._judge_logs(began)
+        self._judge_logs()
 
     def _plan(self, after: int, event: Callable[[], object]) -> None:
         heapq.heappush(self._events, (self._second + after, next(self._order), event))
@@ -142,7 +158,11 @@ class Week:
         at = chance.randrange(2)
         before = self._site.now(at)
         said = self._site.explain(attempt, at)
-        if 0 < said["seconds_left"] * 1000 < MARGIN_MS or 0 < (said["expires_ms"] or 0) - before < MARGIN_MS:
+        wait = page.waits[-1] if page.waits and not page.waits[-1].passed else None
+        changes = [said["seconds_left"] * 1000, (said["expires_ms"] or 0) - before]
+        if wait:
+            changes.append(abs(wait.deferred + SAME_MAIL_MS - before))
+        if any(0 < left < MARGIN_MS for left in changes):
             self._plan(61, partial(self._attempt, envelope))
             return
         told = self._site.send(attempt, at)
@@ -152,21 +172,28 @@ class Week:
         self._expect(said["action"] == told, "explain says what Postfix is told", attempt)
         if said["rule"] == "new":  # The mail log must confirm this reason in the end.
             page.began = before
-            page.began_in_training = told == "pass"
+        if wait and before > wait.deferred + SAME_MAIL_MS:
+            wait = None
         if told == "pass":
-            page.passes.append((before, self._site.now(at)))
-            if len(page.passes) == 1 and chance.random() < 0.3:
+            page.passes.append(before)
+            if wait:
+                wait.passed = before
+                is_linked = page.sender.kind != "spf pool" or said["rule"] == "waited"
+                wait.is_retry_plain = is_linked or attempt.client == wait.client
+            if chance.random() < 0.3:
                 self._judge_desk()
             return
-        rule = "a helped sender does not wait again" if page.passes else "the next try after a click passes"
-        self._expect(not page.is_helped, rule, attempt)
-        page.deferred = before
-        page.passes = []
+        self._expect(not page.is_helped, "a helped sender does not wait again", attempt)
+        if wait:
+            page.waits.pop()
+        page.waits.append(Wait(before, attempt.client, page.began + self._window))
         if chance.random() < 0.3:
-            self._plan(10, partial(self._click, envelope))
+            self._plan(chance.choice([3 * HOUR, 5 * HOUR, 29 * HOUR, 3 * DAY]), self._judge_desk)
+        if chance.random() < 0.3:
+            self._plan(chance.choice([10, 10, 10, 5 * HOUR]), partial(self._click, envelope))
         if chance.random() < 0.4:
             self._plan(chance.choice([5, 15]), partial(self._intervene, envelope))
-        if page.sender.kind != "bot":
+        if page.sender.retries:
             self._plan(chance.choice([40, 40, 400, 400, HOUR, 30 * HOUR]), partial(self._attempt, envelope))
 
     def _configure(self, name: str, value: object) -> None:
@@ -194,7 +221,7 @@ class Week:
             self._site.greylist.lists.add(*entry, replace=True)
 
     def _click(self, envelope: tuple[str, str]) -> None:
-        row = self._judge_desk().get(envelope)
+        row = next(iter(self._judge_desk()[envelope]), None)
         if row is None or row["passed"] or row["state"]:
             return
         page = self._book[envelope]
@@ -203,49 +230,67 @@ class Week:
         forged = Attempt("203.0.113.9", "unknown", self._address_of(page.sender), envelope[1])
         before = self._site.explain(forged)["action"]
         try:
-            self._site.desk("let-through", key=row["key"])
+            text = self._site.desk("let-through", key=row["key"])["text"]
         except Rejected as error:
             self._expect(False, "a button that is offered works", error)
             return
         self._note(f"click on {envelope}")
         self.counts["click"] += 1
         page.is_helped = True
+        if self._site.now() > row["time"] + NO_RETRY_MS + MARGIN_MS:
+            self._expect("sent again" in text, "a click promises no mail that never came back", text)
         if is_protected:
             self._expect(self._site.explain(forged)["action"] == before, "a forger gains nothing", forged)
 
     # --- The judge
 
-    def _judge_desk(self) -> dict[tuple[str, str], Any]:
+    def _judge_desk(self) -> dict[tuple[str, str], list[Any]]:
         at = self._chance.randrange(2)
-        rows = {(row["sender"], row["recipient"]): row for row in self._site.search(f"@{self._domain}", at)}
+        rows = defaultdict[tuple[str, str], list[Any]](list)
+        for row in self._site.search(f"@{self._domain}", at):
+            rows[row["sender"], row["recipient"]].append(row)
         now = self._site.now(at)
         self.counts["search"] += 1
         for envelope, page in self._book.items():
-            row = rows.get(envelope)
-            example = (envelope, row, page, now)
-            is_shown_waiting = row is not None and not row["passed"]
-            # Mail that was let through no longer expires with its window, but the desk drops it after as long a time.
-            left = (page.deferred if page.is_helped else page.began) + self._window - now
-            if not page.deferred or now > page.deferred + 2 * self._window + MARGIN_MS:
-                self._expect(row is None, "only mail that has lately waited is shown", example)
-            elif not page.passes:
-                if abs(left) > MARGIN_MS:
-                    self._expect(is_shown_waiting == (left > 0), "deferred mail is shown until it expires", example)
-            else:
-                self._expect(not is_shown_waiting, "delivered mail is not shown as waiting", example)
-                if page.began + self._window - now > MARGIN_MS and not page.began_in_training:
-                    self._expect(row, "mail that has waited is shown as passed", example)
-                if row and row["passed"]:
-                    is_true = any(start - 2000 <= row["passed"] <= end + 2000 for start, end in page.passes)
-                    self._expect(is_true, "the time shown is that of a pass", example)
+            self._judge_rows(rows[envelope], page, now)
         return rows
 
-    def _judge_logs(self, since: float) -> None:
+    def _judge_rows(self, rows: list[Any], page: Page, now: int) -> None:
+        expect = partial(self._expect, example=(rows, page, now))
+        expect(len(rows) <= len(page.waits), "only mail that has waited is shown, and only once")
+        for row in rows:
+            if row["passed"]:
+                expect(any(abs(row["passed"] - time) < MARGIN_MS for time in page.passes), "a pass has its true time")
+                expect(now < row["passed"] + self._window + MARGIN_MS, "passed mail is shown for one window at most")
+        for wait in page.waits:
+            unpassed = [row for row in rows if not row["passed"] and abs(row["time"] - wait.deferred) < MARGIN_MS]
+            outcomes = [row.get("outcome", "Waiting") for row in unpassed]
+            has_record = now < wait.expires - MARGIN_MS
+            if not wait.passed:
+                if now > wait.deferred + NO_RETRY_MS + MARGIN_MS:
+                    self.counts["never came back"] += 1
+                    expect(unpassed, "mail that never came back stays on the page")
+                    expect(outcomes == ["Never came back"], "mail that never came back is shown as such")
+                elif now < wait.deferred + NO_RETRY_MS - MARGIN_MS:
+                    expect(outcomes == ["Waiting"], "deferred mail is shown as waiting")
+                if has_record:
+                    expect(all(row["state"] not in outcomes for row in unpassed), "a living record has its button")
+            elif any(0 < other.deferred - wait.deferred < 2 * MARGIN_MS for other in page.waits):
+                continue  # The times do not tell the rows of these two mails apart.
+            elif wait.is_retry_plain or has_record:
+                expect(not unpassed, "delivered mail is not shown as waiting")
+                if now < wait.passed + self._window - MARGIN_MS:
+                    is_shown = any(abs(row["passed"] - wait.passed) < MARGIN_MS for row in rows)
+                    expect(is_shown, "mail that has waited is shown as passed")
+            else:
+                expect("Never came back" not in outcomes, "delivered mail is not said to have stayed away")
+
+    def _judge_logs(self) -> None:
         for node, told in zip(self._site.cluster, self._told, strict=True):
             assert node.maillog.flush(60)
             logged = [
                 (entry.sender, entry.recipient, "defer" if "Rejected" in entry.action else "pass", entry.reason)
-                for entry in node.maillog.read(since)
+                for entry in node.maillog.read()
                 if entry.recipient.endswith(self._domain)
             ]
             self._expect(logged == told, "the log has each answer, with the reason of explain", {*logged} ^ {*told})

@@ -40,7 +40,7 @@ function row(list, mail, { heading = "", addresses, facts, request, more = "" })
   const action = html("div", { class: "action" });
   if (mail.state) action.append(html("span", { class: mail.is_done ? "ok" : "" }, mail.state));
   else if (request) addControls(list, mail, request, { choice, action, outcome });
-  else action.append("Only the administrator can release it");
+  else if (mail.malware) action.append("Only the administrator can release it");
   const terms = addresses.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, html("bdi", {}, value))]);
   return html(
     "li",
@@ -127,17 +127,17 @@ function waitingRow(mail) {
     ["Envelope", envelopeSender(mail)],
     ["To", mail.recipient],
   ];
-  const attempts = `${count(mail.attempts, "attempt")} from ${mail.network}`;
-  if (mail.passed) {
-    const passed = { ...mail, time: mail.passed, state: "Waited, and has passed", is_done: true };
-    const facts = [
-      html("small", {}, `Passed after ${attempts}`),
-      html("small", {}, "If it has not arrived, it may be held or in a Junk folder."),
-    ];
-    return row("waiting", passed, { addresses, facts });
-  }
-  const facts = [html("small", {}, `Waiting after ${attempts}`)];
-  return row("waiting", mail, { addresses, facts, request: ["let-through", { key: mail.key }] });
+  const outcome = mail.outcome ?? (mail.passed ? "Passed greylisting" : "Waiting"); // An older release does not say.
+  const isOverdue = !mail.passed && mail.advice;
+  // Green would suggest that passed mail has arrived, and greylisting does not know that.
+  const shown = { ...mail, is_done: mail.is_done && !mail.passed, state: mail.state === outcome ? "" : mail.state };
+  return row("waiting", shown, {
+    heading: html("h3", { class: isOverdue ? "warning" : "" }, outcome),
+    addresses,
+    facts: [html("small", {}, `Deferred ${count(mail.attempts, "time")}, from ${mail.network}`)],
+    request: mail.state ? null : ["let-through", { key: mail.key }],
+    more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
+  });
 }
 
 // --- acting on many
@@ -198,37 +198,34 @@ function summary(terms, shown, isComplete) {
   return isEverything ? "No mail is held." : "None found.";
 }
 
-const lastEvent = (mail) => mail.passed || mail.time;
-
-// Of the rows about one mail the latest counts. One that comes again is ignored, so that a click's outcome stays.
-// A row without addresses says that the mail has passed from another network.
-function merge({ found, passes }, mail) {
+// A row replaces the earlier one about its mail, and one without addresses withdraws it. An unchanged row is ignored, so
+// that a click's outcome stays. A node of an older release gives its rows in any order, so of those the latest counts.
+function merge({ found }, mail) {
   const known = found.get(mail.mail);
-  if (!mail.recipient) passes.set(mail.mail, Math.max(mail.time, passes.get(mail.mail) ?? 0));
-  else if (!known || lastEvent(mail) > lastEvent(known)) found.set(mail.mail, mail);
-  const latest = found.get(mail.mail);
-  const passed = passes.get(mail.mail);
-  if (latest && !latest.passed && passed >= latest.time) found.set(mail.mail, { ...latest, passed, element: null });
+  const text = JSON.stringify(mail);
+  if (!known || (text !== known.text && (mail.outcome || mail.time >= known.time)))
+    found.set(mail.mail, { ...mail, text });
 }
 
 // Returns the sentences that say what a search has left out so far.
 function gaps(list, state) {
   if (list === "held") return state.after ? ["Older held mail is not searched yet."] : [];
   const sentences = state.hasSubject ? ["The subject was not searched here: it is not known while a mail waits."] : [];
-  if (!state.after) return sentences;
-  sentences.push("Recent mail comes first. The rest is not all searched yet, so a mail may still be missing.");
-  if (state.withoutLog.length) sentences.push(`That includes recent mail at ${state.withoutLog.join(", ")}.`);
+  if (state.after)
+    sentences.push("Recent mail comes first. The rest is not all searched yet, so a mail may still be missing.");
+  const hosts = [...state.withoutLog].join(", ");
+  if (hosts) sentences.push(`The mail log of ${hosts} cannot be read, so only mail that still waits is found there.`);
   return sentences;
 }
 
 function newState(hasSubject) {
-  return { found: new Map(), passes: new Map(), after: "", unread: 0, withoutLog: [], hasSubject };
+  return { found: new Map(), after: "", unread: 0, withoutLog: new Set(), hasSubject };
 }
 
 // The node answers in parts. `state` has what they have brought so far.
 async function find(list, terms, signal, state) {
   const id = `${list}-mails`;
-  const mails = () => [...state.found.values()].sort((a, b) => lastEvent(b) - lastEvent(a));
+  const mails = () => [...state.found.values()].filter((each) => each.recipient).sort((a, b) => b.time - a.time);
   const note = (level, text) => show(`${id}-note`, html("span", { class: level }, text));
   const progress = byId(`${list}-progress`);
   const enough = mails().length + ROWS;
@@ -242,7 +239,7 @@ async function find(list, terms, signal, state) {
       for (const each of part.mails) merge(state, each);
       state.after = part.next;
       state.unread += part.unread;
-      state.withoutLog.push(...(part.without_log ?? [])); // A node of an older release does not say.
+      for (const name of part.without_log ?? []) state.withoutLog.add(name); // A node of an older release does not say.
       show(`${list}-gaps`, gaps(list, state).join(" "));
       place(
         byId(id),

@@ -60,7 +60,7 @@ class HelpedSenders:
 
     def has_client(self, sender: bytes, client: str) -> bool:
         """Return True if the client is in one of the sender's `networks`."""
-        return any(_is_within(client, network) for network in self.networks(sender))
+        return any(is_within(client, network) for network in self.networks(sender))
 
     def find(self, client: str, name: str | None, sender: bytes) -> tuple[Any, ...] | None:
         """Return an entry about the sender, unless the client is a stranger that does not look like a mail server."""
@@ -70,7 +70,8 @@ class HelpedSenders:
         return None
 
 
-def _is_within(client: str, network: str) -> bool:
+def is_within(client: str, network: str) -> bool:
+    """Say whether a client is in a network such as `192.0.2.0/24`. Raises `Rejected` for an invalid client."""
     length = network.rpartition("/")[2]
     if not length.isdecimal():  # An administrator can write any comment.
         return False

@@ -1,4 +1,4 @@
-"""Reads from a record what the mail server was last told about its mail, and lets waiting mail through.
+"""Reads from a record whether its mail still waits, and lets waiting mail through.
 
 A record shows the verdicts that were taken from it. Three other facts are kept in ways that every release can store:
 
@@ -10,7 +10,7 @@ A record shows the verdicts that were taken from it. Three other facts are kept 
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
@@ -40,15 +40,6 @@ def with_ended_wait(record: Record, time: int) -> Record:
     return join(record, record._replace(last=time, counters=((ENDED, 0, count_deferrals(record)),)))
 
 
-class WaitState(NamedTuple):
-    """What has become of the mail of a record, at the time of its `last` attempt."""
-
-    is_waiting: bool
-    """True if that attempt was deferred, and False if it has passed."""
-    has_waited: bool
-    """True if it was deferred, or has passed within the window of a deferral."""
-
-
 class WaitStates:
     """Tells the state of the mail of any host. Any thread but the tick thread may call it."""
 
@@ -58,23 +49,26 @@ class WaitStates:
         self._switches: list[tuple[int, bool]] = []
         """Each change of `training` up to that revision, as its time and the new value, newest first."""
 
-    def find(self, key: bytes) -> Record | None:
-        """Return the record with this key, expired or not."""
-        if len(key) != KEY_BYTES:
-            return None
-        return self._host.query(NAME, lambda tables, _: read_record(tables, key))
+    def now(self) -> int:
+        """Return the cluster's time, in milliseconds."""
+        return self._host.query(NAME, lambda _, now: now)
 
-    def of(self, record: Record) -> WaitState | None:
-        """Return the state of a record's mail, or None if it has expired or was not tried for a whole window."""
+    def find(self, keys: list[bytes]) -> dict[bytes, tuple[Record, bool]]:
+        """Return the records with these keys, each with True if its last attempt has passed.
 
-        def read(tables: ReadTables, now: int) -> WaitState | None:
+        A record is left out if it has expired, or if its mail has waited for a whole window without an attempt.
+        """
+
+        def read(tables: ReadTables, now: int) -> dict[bytes, tuple[Record, bool]]:
             window = read_settings(tables).waits.window
-            if now >= min(record.expires, record.last + window):
-                return None
-            if ends_with_deferral(record) and not self._was_training(tables, record.last):
-                return WaitState(is_waiting=True, has_waited=True)
-            was_deferred = count_deferrals(record) > 0 and not self._was_training(tables, record.first)
-            return WaitState(is_waiting=False, has_waited=was_deferred and record.last < record.first + window)
+            found = {}
+            for key in keys:
+                record = read_record(tables, key) if len(key) == KEY_BYTES else None
+                if record is not None and now < record.expires:
+                    has_passed = not ends_with_deferral(record) or self._was_training(tables, record.last)
+                    if has_passed or now < record.last + window:
+                        found[key] = record, has_passed
+            return found
 
         return self._host.query(NAME, read)
 

@@ -450,7 +450,12 @@ class Week:
         self._expected += [(sender, mail), (sender, sender.write(self._chance))]
         settings = self._site.greylist_of(self._at).settings()
         key = key_of(Triplet.of(settings, mail.client, mail.sender, mail.recipient).pack()).hex()
-        self._note(f"let {mail!a} through", outcome_of(lambda: self._site.desk("let-through", self._at, key=key)))
+
+        def click() -> list[object]:
+            answer = self._site.desk("let-through", self._at, key=key)
+            return [answer["state"], "still waits" in answer["text"]]  # The release promises even overdue mail.
+
+        self._note(f"let {mail!a} through", outcome_of(click))
 
     def _forget(self) -> None:
         self._leave_cut_node()

@@ -33,6 +33,8 @@ REPORT_ORIGINS: Final = 64
 
 
 DEFERRALS: Final = (REJECTED, NOT_VERIFIED)
+RETRY_HOURS: Final = 4
+"""A mail counts as waiting for this long after its last attempt. After that, it never came back."""
 SILENCE_SECONDS: Final = 48 * 3_600
 """After this long without an attempt, the next one is another mail."""
 
@@ -92,7 +94,7 @@ class OpenWaits:
 
     def add(self, node: str, entry: MailLogEntry) -> MailWait | None:
         """Return the wait that the entry begins, continues or ends, or None for mail that passes at once."""
-        envelope = hash(_envelope(entry))
+        envelope = hash(envelope_of(entry))
         if entry.action not in DEFERRALS and envelope not in self._by_envelope:
             return None
         pool = pool_of(entry.client_name, entry.client)
@@ -128,6 +130,11 @@ class OpenWaits:
             del self._by_envelope[envelope]
 
 
+def is_retry_overdue(last_attempt: float, now: float) -> bool:
+    """Say whether a mail that has not passed counts as one that never came back. The times are in seconds."""
+    return now - last_attempt >= RETRY_HOURS * 3_600
+
+
 def _continued(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: list[str]) -> MailWait | None:
     """Return the latest wait that the entry belongs to, by the three rules at the top of this file."""
     waits = waits[-REPORT_ORIGINS:]
@@ -140,7 +147,8 @@ def _continued(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: l
     return found[-1] if found else None
 
 
-def _envelope(entry: MailLogEntry) -> tuple[bytes, bytes]:
+def envelope_of(entry: MailLogEntry) -> tuple[bytes, bytes]:
+    """Return the sender and the recipient in the form that all attempts of a mail share."""
     try:
         return plain_address(normal_sender(entry.sender)), to_ascii_address(normal_recipient(entry.recipient))
     except Rejected:

@@ -1,0 +1,145 @@
+"""Works out what has become of the deferred mail of one sender to one recipient. This module is pure.
+
+The mail logs have the attempts, and the report's rule joins them into mails (`maillog.waits`). The records only say
+what still waits, which matters where a log is missing or too short: a waiting record adds its deferral, and a record
+that waits no longer keeps the desk from saying that its mail never came back.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from raftcluster.errors import Rejected
+from raftcluster.mail.greylist.lists.helped import is_within
+from raftcluster.mail.greylist.machine.record import Record
+from raftcluster.mail.greylist.machine.rules import Triplet
+from raftcluster.mail.greylist.records.wait_states import count_deferrals
+from raftcluster.mail.maillog.entry import REJECTED, MailLogEntry
+from raftcluster.mail.maillog.waits import DEFERRALS, SILENCE_SECONDS, MailWait, OpenWaits
+
+_CLOCK_MARGIN_SECONDS: Final = 2.0
+"""A record has the cluster's time and an entry that of its host, so the times of one attempt may differ this much."""
+
+
+class FoundRecord(NamedTuple):
+    """A record that has not expired."""
+
+    triplet: Triplet
+    record: Record
+    has_passed: bool
+    """True if its last attempt has passed."""
+
+    def last_attempt(self) -> MailLogEntry:
+        """Return the entry that a mail log would have if the last attempt was deferred."""
+        network, sender, recipient = (part.decode("utf-8", "surrogateescape") for part in self.triplet)
+        reason = "early" if self.record.first < self.record.last else "new"
+        client = network.partition("/")[0]
+        return MailLogEntry(self.record.last / 1000, REJECTED, client, "", sender, recipient, reason=reason)
+
+    def may_have_counted(self, entry: MailLogEntry) -> bool:
+        """Say whether an attempt fits this record, even if the clock of its host is hours off."""
+        return abs(self.record.last / 1000 - entry.time) < SILENCE_SECONDS and self.has_client(entry.client)
+
+    def has_client(self, client: str) -> bool:
+        network = self.triplet.network.decode("utf-8", "surrogateescape")
+        with suppress(Rejected):  # An imported record may have another kind of network.
+            return client == network.partition("/")[0] or is_within(client, network)
+        return False
+
+
+class DeferredMail(NamedTuple):
+    """A mail that has had to wait."""
+
+    deferral: MailLogEntry
+    """The last attempt that was deferred."""
+    attempts: int
+    """The number of its deferrals."""
+    passed: float = 0.0
+    """The time at which it has passed, or 0."""
+    waiting: FoundRecord | None = None
+    """The record under which it still waits."""
+    has_other_pass: bool = False
+    """True if mail with this envelope has since passed from another client. That may have been its retry."""
+    is_fully_logged: bool = True
+    """True if the logs of all hosts reach back to its last deferral."""
+
+
+class History:
+    """What a search has found about one envelope."""
+
+    def __init__(self) -> None:
+        self.entries: list[MailLogEntry] = []
+        self.records: dict[bytes, FoundRecord | None] = {}
+        """The records by their keys. None stands for one that was looked up in vain."""
+
+    def mails(self, logged_since: float) -> Iterator[DeferredMail]:
+        """Yield the mails that have had to wait. From `logged_since` on, no host's log is missing."""
+        self.entries.sort(key=_order)
+        is_logged = {found: self._is_logged(found) for found in self.records.values() if found}
+        passed_records = [found for found in is_logged if found.has_passed]
+        waiting_records = [found for found in is_logged if not found.has_passed]
+        added = {found.last_attempt(): found for found in waiting_records if not is_logged[found]}
+        passes = [entry.time for entry in self.entries if entry.action not in DEFERRALS]
+        waits = _deferrals_by_wait([*self.entries, *added])
+        for wait, deferrals in sorted(waits.items(), key=lambda item: item[0].last, reverse=True):
+            last = deferrals[-1]
+            # A waiting record belongs to the newest mail from its network.
+            if waiting := next((found for found in waiting_records if found.may_have_counted(last)), None):
+                waiting_records.remove(waiting)
+            recorded = [count_deferrals(added[entry].record) for entry in deferrals if entry in added]
+            mail = DeferredMail(last, attempts=max(len(deferrals) - len(recorded), sum(recorded)))
+            if wait.has_passed:
+                yield mail._replace(passed=wait.last)
+                continue
+            is_fully_logged = logged_since <= last.time and last not in added
+            end = last.time + SILENCE_SECONDS
+            next_pass = next((time for time in passes if last.time < time < end), 0.0)
+            has_ended = any(
+                _ends_wait(found, last, waiting, is_logged=is_logged[found])
+                for found in passed_records
+                # A record has only its latest pass. Complete logs show whether there was one in time.
+                if next_pass or not is_fully_logged or found.record.last / 1000 < end
+            )
+            if not has_ended:
+                yield mail._replace(waiting=waiting, has_other_pass=bool(next_pass), is_fully_logged=is_fully_logged)
+            elif next_pass:
+                yield mail._replace(passed=next_pass)
+
+    def _is_logged(self, found: FoundRecord) -> bool:
+        """Say whether the logs have the record's last attempt, or a later one from its network."""
+        since = found.record.last / 1000 - _CLOCK_MARGIN_SECONDS
+        start = bisect_left(self.entries, (since, 0), key=_order)
+        return any(found.has_client(entry.client) for entry in self.entries[start:])
+
+
+def _order(entry: MailLogEntry) -> tuple[float, int]:
+    return entry.time, entry.sequence
+
+
+def _deferrals_by_wait(entries: list[MailLogEntry]) -> dict[MailWait, list[MailLogEntry]]:
+    waits = OpenWaits()
+    deferrals: dict[MailWait, list[MailLogEntry]] = {}
+    for entry in sorted(entries, key=_order):
+        list(waits.expire(entry.time))
+        wait = waits.add("", entry)
+        if wait and not wait.has_passed:
+            deferrals.setdefault(wait, []).append(entry)
+    return deferrals
+
+
+def _ends_wait(passed: FoundRecord, deferral: MailLogEntry, waiting: FoundRecord | None, *, is_logged: bool) -> bool:
+    """Say whether the record of a pass shows that a deferred mail waits no longer. `waiting` is the mail's record."""
+    record = passed.record
+    first = record.first / 1000
+    if record.last / 1000 < deferral.time - _CLOCK_MARGIN_SECONDS:
+        return False
+    if passed.has_client(deferral.client) and first <= deferral.time + _CLOCK_MARGIN_SECONDS:
+        return True
+    # A retry that the greylist recognises from another network takes over the time of the first attempt.
+    if waiting and record.first == waiting.record.first:
+        return True
+    # Any other retry has had a wait of its own.
+    return not is_logged and count_deferrals(record) > 0 and abs(first - deferral.time) < SILENCE_SECONDS
