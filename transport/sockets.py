@@ -31,6 +31,8 @@ _BIND_ADDRESS_NO_PORT: Final = 24
 _LISTENING: Final = "0A"
 _ROUND_TRIPS: Final = Struct("=68xI76xI")
 """This reads the microseconds of `tcpi_rtt` and `tcpi_min_rtt` from Linux's `struct tcp_info`."""
+_WINDOW_PROBES: Final = Struct("=4xB19xI")
+"""This reads `tcpi_backoff` and `tcpi_unacked` from the same structure."""
 _NOT_MEASURED: Final = 2**32 - 1
 
 
@@ -205,6 +207,16 @@ def finish_sending(sock: Socket) -> None:
 def unacknowledged(sock: Socket) -> int:
     """Return the number of bytes sent over TCP that the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+def is_peer_full(sock: Socket) -> bool:
+    """Return True if the peer's buffer has been full for a while, because its program does not read.
+
+    The kernel then backs off although no packet is on the line: it probes the closed window (RFC 9293, 3.8.6.1).
+    """
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _WINDOW_PROBES.size)
+    backoffs, packets_in_flight = _WINDOW_PROBES.unpack(info)
+    return bool(backoffs and not packets_in_flight)
 
 
 def has_ended(sock: Socket, seconds: float) -> bool:

@@ -152,6 +152,9 @@ class Stream:
             if room := self._window.room(now, sockets.unacknowledged(self.socket), round_trips.least):
                 self._send_all(rest[:room], deadline)
                 rest = rest[room:]
+            elif sockets.is_peer_full(self.socket):
+                self._send_all(rest, deadline)  # The kernel keeps the rest, so both ends may send before they receive.
+                return
             elif now >= min(deadline, self.ends):
                 raise TimeoutError("too slow")
             elif sockets.has_ended(self.socket, _WINDOW_POLL_SECONDS):

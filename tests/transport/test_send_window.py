@@ -62,16 +62,30 @@ def unread() -> Iterator[Stream]:
             yield Stream(sock, channel)
 
 
-def test_a_stream_that_stalls_fails_with_little_in_flight(unread: Stream) -> None:
+@pytest.fixture
+def stalled(unread: Stream, monkeypatch: pytest.MonkeyPatch) -> Stream:
+    """Give a stream whose bytes seem to be held up by the line, and not by the peer."""
+    monkeypatch.setattr(sockets, "is_peer_full", lambda sock: False)
+    return unread
+
+
+def test_the_kernel_keeps_a_value_for_a_peer_that_reads_later(unread: Stream) -> None:
+    unread.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
+    assert not sockets.is_peer_full(unread.socket)
+    unread.send(bytes(100_000))
+    assert sockets.unacknowledged(unread.socket) > 50_000
+
+
+def test_a_stream_that_stalls_fails_with_little_in_flight(stalled: Stream) -> None:
     with pytest.raises(Unavailable):
-        unread.send(bytes(1_000_000), timeout=0.1)
-    assert sockets.unacknowledged(unread.socket) < 50_000
+        stalled.send(bytes(1_000_000), timeout=0.1)
+    assert sockets.unacknowledged(stalled.socket) < 50_000
 
 
-def test_an_abort_ends_the_wait_for_the_window(unread: Stream) -> None:
+def test_an_abort_ends_the_wait_for_the_window(stalled: Stream) -> None:
     with ThreadPoolExecutor() as pool:
-        sending = pool.submit(unread.send, bytes(1_000_000))
-        eventually(lambda: sockets.unacknowledged(unread.socket) > 10_000)
-        unread.abort()
+        sending = pool.submit(stalled.send, bytes(1_000_000))
+        eventually(lambda: sockets.unacknowledged(stalled.socket) > 10_000)
+        stalled.abort()
         with pytest.raises(Unavailable, match="Broken pipe"):
             sending.result()
