@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from raftcluster.assembly.client import Client
 from raftcluster.cli.main import main
 from raftcluster.codec import pack
 from raftcluster.config import limits as config_limits
+from raftcluster.config import uploads
 from raftcluster.config.blobs import parts_of, read_blob
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
@@ -61,6 +63,18 @@ def abandoned(node: Node, salt: int) -> bytes:
     for number, part in enumerate(parts_of(packed)[:-1]):
         node.propose("config", ["part", digest, len(packed), number, part], deadline=60.0)
     return digest
+
+
+def test_an_upload_does_not_wait_for_a_member_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(uploads, "LAN_SECONDS", 0.0)
+    monkeypatch.setattr(uploads, "FEATURE_SECONDS", 3600.0)
+    with ThreadPoolExecutor() as pool, Cluster(tmp_path / "nodes", 3) as cluster:
+        leader = cluster.leader()
+        node = cluster.nodes[leader]
+        cluster.stop(next(number for number in cluster.nodes if number != leader))
+        eventually(lambda: len(node.mesh.links()) == 1)
+        pool.submit(node.config.set, "rules/all", document(0), deadline=120.0).result(120)
+        assert node.config.get("rules/all") == document(0)
 
 
 def test_a_large_value_is_complete_or_absent(tmp_path: Path) -> None:
