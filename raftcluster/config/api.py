@@ -135,7 +135,7 @@ class Config:
             author: Who makes the change, for the history.
             expect_revision: If it is given, the key must be at this revision. 0 means that it must not be set.
             deadline: The longest wait in seconds. By default it is 2, and one more for each 128 KiB that is set.
-                That default leaves out the upload of a large value, which goes on for as long as it advances.
+                Except in a worker, that default leaves out the upload of a large value, as long as it advances.
 
         Returns:
             The revision of this change.

@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftcluster.calls.call import Call, Resumption
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.items import Items
-from raftcluster.calls.node_client import NODE_SHARE
+from raftcluster.calls.node_client import ANSWER_SECONDS, NODE_SHARE
 from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.results import (
     ApplyReportDict,
@@ -108,11 +108,15 @@ class RemoteConfig(ApiPart):
         except InvalidValue:
             if not preparation.is_repetition():
                 raise
-        if arguments.get("deadline") is None and self._client.timeout is None:
+        if arguments.get("deadline") is None:
+            timeout = self._client.timeout
             with suppress(TypeError, ValueError, OverflowError):  # Such arguments are refused when they are sent.
                 size = len(pack(arguments))
-                if size <= CONFIG_INLINE_BYTES:  # Only the node sees whether the upload of a larger value advances.
+                if timeout is None:
                     return {**arguments, "deadline": default_deadline(size) / NODE_SHARE}
+                # Without a deadline, the node might pace the upload for longer than this client waits.
+                if size > CONFIG_INLINE_BYTES and timeout < ANSWER_SECONDS:
+                    return {**arguments, "deadline": timeout}
         return preparation.with_time_left(arguments)
 
     get, aget = CALLS.call("config.get", Config.get, has_default=True, right="change")

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from raftcluster import Client, Envelope, OutcomeUnknown, Unavailable, Worker, WorkerServer
+from raftcluster.config.api import default_deadline
 from raftcluster.internal import limits
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.maillog import worker as maillog
@@ -140,3 +141,20 @@ def test_a_callback_writes_to_the_mail_log_as_it_does_at_a_node(node, worker):
     mail = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
     worker.greylist.submit(lambda *_: worker.maillog.write("antispam", "Called back"), **mail)
     eventually(lambda: is_logged(node, "Called back"))
+
+
+@pytest.mark.parametrize("timeout", [None, 60])
+def test_a_large_value_has_one_deadline_in_the_worker_and_in_the_node(server, monkeypatch, timeout):
+    with Worker(server.path, timeout=timeout) as worker:
+        calls = {}
+        outgoing = worker.outgoing
+
+        def record(method, arguments, id):
+            calls[method] = outgoing(method, arguments, id)
+            return calls[method]
+
+        monkeypatch.setattr(worker, "outgoing", record)
+        worker.config.set("large", bytes(1_000_000))
+    call = calls["config.set"]
+    assert call.patience == call.seconds == pytest.approx(timeout or default_deadline(1_000_000), rel=0.1)
+    assert call.arguments["deadline"] < call.seconds
