@@ -207,8 +207,13 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
             click.echo(output.text(f"  {label}line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
         if len(lines) > _SKIPPED_LINES:
             click.echo(f"  and {len(lines) - _SKIPPED_LINES} more; --json shows all")
+    for each in report["removed_entries"][:_SKIPPED_LINES]:
+        click.echo(output.text(f"  removed: {each['effect']} {each['kind']} {each['pattern']}"))
+    if report["removed"] > _SKIPPED_LINES:
+        click.echo(f"  and {report['removed'] - _SKIPPED_LINES} more; --json shows all")
     if report["kept"]:
         click.echo(f"  kept, although no longer in the file: {report['kept']}; --sync removes them")
+        click.echo("  they may come from another host's file of this name; --sync --dry-run names them")
     if dry_run:
         click.echo("  dry run: nothing was changed")
 

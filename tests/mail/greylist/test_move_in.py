@@ -442,3 +442,15 @@ def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Site, monkeypat
     with pytest.raises(Rejected, match="No space") as caught:
         site.move("postgrey.txt")
     assert (caught.value.subject, site.host.proposals) == (tempfile.gettempdir(), 0) and "TMPDIR" in caught.value.remedy
+
+
+def test_the_advised_import_keeps_the_whitelist_of_another_host(site: Site) -> None:
+    site.file("whitelist_clients.local", "two.example")
+    site.move("postgrey.txt")
+    site.file("whitelist_clients.local", "one.example")
+    (advice,) = (note for note in site.move("postgrey.txt")["notes"] if "lists import" in note)
+    edited = site.file("whitelist_clients.local", "one.example\nthree.example")
+    report = site.greylist.lists.load(edited, sync="--sync" in advice)
+    assert (report["added"], report["kept"], report["removed_entries"]) == (1, 1, [])
+    removed = site.greylist.lists.load(edited, sync=True)["removed_entries"]
+    assert removed == [{"effect": "allow", "kind": "client-name", "pattern": "two.example"}]

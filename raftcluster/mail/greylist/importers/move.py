@@ -229,8 +229,9 @@ class _Move:
             self._found.notes += [f"{path} line {each['line']}: {each['why']}." for each in result["warnings"]]
         if taken:
             self._found.notes.append(
-                "A move copies the whitelists into the cluster. "
-                "After editing one, run `raftcluster greylist lists import --sync FILE`."
+                "A move copies the whitelists into the cluster, and merges those of all hosts. "
+                "After adding lines to one, run `raftcluster greylist lists import FILE`. "
+                "To take an entry out, delete its line and use `raftcluster greylist lists remove`."
             )
         return taken
 

@@ -58,7 +58,7 @@ def load(
         effect: The effect of lines without an action. The default is `allow`, and `opt-out` for recipients.
         name: The name under which the entries are stored. The default is the name of the file.
         sync: If true, the entries of an earlier import under this name that the file no longer has are removed.
-            Otherwise they are kept.
+            That includes those from another host's file. Otherwise they are kept.
         dry_run: If true, the result is worked out, and nothing is changed.
         author, reason: By whom and why the change is made.
 
@@ -66,7 +66,7 @@ def load(
         A dictionary with `name`, `about`, the `revision` of the lists, and the numbers of entries that were `taken`,
         `added`, `changed`, `removed` and `kept`. `skipped` has the lines that were not taken, each with `line`, `text`
         and `why`. `warnings` has, in the same form, the lines that were taken but match other mail here than in their
-        own program.
+        own program. `removed_entries` has the `effect`, `kind` and `pattern` of each entry that was removed.
 
     Raises:
         Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, it is
@@ -104,6 +104,9 @@ def load(
         "added": new,
         "changed": len(added) - new,
         "removed": len(removed),
+        "removed_entries": [
+            {"effect": effect, "kind": kind, "pattern": pattern} for (_, kind, pattern), (effect, _) in removed.items()
+        ],
         "kept": len(after) - len(taken),
         "revision": revision,
         "skipped": [each._asdict() for each in skipped],
