@@ -44,6 +44,8 @@ _ACTION: Final = re.compile(
 """Any text may follow an action after white space. Postfix reads every other result as a list of restrictions."""
 FINAL_RESTRICTIONS: Final = ("permit", "reject", "defer")
 """Postfix does not look at the rest of a list behind one of these."""
+MAYBE_FINAL: Final = re.compile(r"permit_\w+|(?:reject|defer)_unauth_destination", re.IGNORECASE)
+"""Such a restriction may decide about all mail that reaches it, depending on the table's key and place."""
 
 
 def is_restriction(word: str) -> bool:
@@ -53,13 +55,13 @@ def is_restriction(word: str) -> bool:
 
 def is_action(text: str, classes: Collection[str]) -> bool:
     """Return True if Postfix can use `text` as the result of an access table, at a site with these classes."""
-    return not action_fault(text, classes, final_classes=())
+    return not action_fault(text, classes, final_words=())
 
 
-def action_fault(text: str, classes: Collection[str], final_classes: Collection[str]) -> str:
+def action_fault(text: str, classes: Collection[str], final_words: Collection[str]) -> str:
     """Return why Postfix cannot use `text` as the result of an access table, or an empty text if it can.
 
-    `classes` are the site's restriction classes, and `final_classes` those of them that decide about every mail.
+    `classes` are the site's restriction classes, and `final_words` are taken to decide about every mail.
     """
     text = text.strip()
     if _ACTION.fullmatch(text):
@@ -69,16 +71,16 @@ def action_fault(text: str, classes: Collection[str], final_classes: Collection[
         return f"{text!r:.80} is not an action"
     if "$" in words[0]:  # A table of regular expressions makes the action from what it has matched.
         return ""
-    if fault := _list_fault(iter(words), classes, final_classes):
+    if fault := _list_fault(iter(words), classes, final_words):
         return fault
     if ":" in text:
         return f"{text!r:.80} has a colon; put a table or a policy service into a restriction class, and name that"
     return ""
 
 
-def _list_fault(words: Iterator[str], classes: Collection[str], final_classes: Collection[str]) -> str:
+def _list_fault(words: Iterator[str], classes: Collection[str], final_words: Collection[str]) -> str:
     for word in words:
-        if word.lower() in FINAL_RESTRICTIONS or word in final_classes or "$" in word:
+        if word.lower() in FINAL_RESTRICTIONS or word in final_words or "$" in word:
             break
         if word.startswith("#"):
             return "a comment must stand on a line of its own"

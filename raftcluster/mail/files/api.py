@@ -161,7 +161,7 @@ class SharedFiles:
         self._check_room(key, len(packed))
         _check_text(name, text)
         if configuration is not None and node is None:  # One host's own version is judged by that host's Postfix.
-            check_usable(configuration, uses, name, text)
+            check_usable(configuration, uses, name, text, force=force)
         revision = self._config.set(key, packed, reason=reason, author=author, expect_revision=expect_revision)
         return FileChange(revision, True)
 

@@ -9,23 +9,34 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Final
 
 from raftcluster.mail.files.entries import read_entries
 from raftcluster.mail.postconf import Configuration, is_missing, split_entry, split_list
-from raftcluster.mail.restriction_names import FINAL_RESTRICTIONS, NEWEST_POSTFIX, action_fault
+from raftcluster.mail.restriction_names import (
+    FINAL_RESTRICTIONS,
+    MAYBE_FINAL,
+    NEWEST_POSTFIX,
+    action_fault,
+    is_restriction,
+)
 
 _OF_NETWORKS: Final = ("networks", "_hosts", "_clients", "_exceptions", "_exclusions", "debug_peer_list")
 _OF_DOMAINS: Final = ("_domains", "mydestination")
 
 
-def unusable_lines(configuration: Configuration, parameter: str, kind: str, text: str) -> Iterator[str]:
-    """Yield the number and the fault of each such line. `kind` is the type of the table, or empty for a plain list."""
+def unusable_lines(
+    configuration: Configuration, parameter: str, kind: str, text: str, *, with_doubtful: bool = True
+) -> Iterator[str]:
+    """Yield the number and the fault of each such line. `kind` is the type of the table, or empty for a plain list.
+
+    A fault is *doubtful* if it follows a restriction that may decide about all mail, so that Postfix never reads it.
+    """
     if not kind and parameter.endswith((*_OF_NETWORKS, *_OF_DOMAINS)):
         yield from _in_list(configuration, text, has_networks=parameter.endswith(_OF_NETWORKS))
     elif kind and (re.fullmatch(r"smtpd_\w+_restrictions", parameter) or parameter in configuration.classes()):
-        yield from _in_access_table(configuration, kind, text)
+        yield from _in_access_table(configuration, kind, text, with_doubtful=with_doubtful)
 
 
 def _in_list(configuration: Configuration, text: str, *, has_networks: bool) -> Iterator[str]:
@@ -63,7 +74,7 @@ def _network_fault(pattern: str) -> str:
     return ""
 
 
-def _in_access_table(configuration: Configuration, kind: str, text: str) -> Iterator[str]:
+def _in_access_table(configuration: Configuration, kind: str, text: str, *, with_doubtful: bool) -> Iterator[str]:
     if configuration.version > NEWEST_POSTFIX:
         return
     classes = {
@@ -71,16 +82,20 @@ def _in_access_table(configuration: Configuration, kind: str, text: str) -> Iter
         for service in (*configuration.services.values(), None)
         for name in configuration.classes(service)
     }
-    final_classes = _final_classes(classes)
+    final_words: set[str] = set()
+    if not with_doubtful:
+        words = MAYBE_FINAL.findall(" ".join([text, *chain(*classes.values())]))
+        final_words.update(filter(is_restriction, words))
+    final_words = _with_final_classes(final_words, classes)
     for entry in read_entries(text):
         _, action = split_entry(kind, " ".join(each.text for each in entry.lines))
-        if action and (fault := action_fault(action, classes, final_classes)):
+        if action and (fault := action_fault(action, classes, final_words)):
             yield f"line {entry.number}: {fault}"
 
 
-def _final_classes(classes: dict[str, list[str]]) -> set[str]:
-    """Return the names of the restriction classes that decide about every mail, also by way of another class."""
-    final: set[str] = set()
+def _with_final_classes(final_words: set[str], classes: dict[str, list[str]]) -> set[str]:
+    """Return these words and the restriction classes that decide about every mail, also by way of another class."""
+    final = set(final_words)
     for _ in classes:  # Each round finds those that are nested one level deeper.
         for name, items in classes.items():
             if any(item.lower() in FINAL_RESTRICTIONS or item in final for item in items):

@@ -228,13 +228,24 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
     return None
 
 
-def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, text: str) -> None:
-    """Raise `Rejected` if one of the settings that name this file cannot use a line of the text."""
+def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, text: str, *, force: bool) -> None:
+    """Raise `Rejected` if one of the settings that name this file cannot use a line of the text.
+
+    With `force`, a line is accepted if Postfix may never read as far as its fault.
+    """
     for use in uses:
         if use.name != name or use.is_piped:
             continue
-        for fault in unusable_lines(configuration, use.parameter, use.type, text):
+        for fault in unusable_lines(configuration, use.parameter, use.type, text, with_doubtful=False):
             remedy = f"correct the line; with it, Postfix's {use.setting} would defer mail"
+            raise Rejected(f"{name}, {fault}", subject=name, remedy=remedy)
+        if force:
+            continue
+        for fault in unusable_lines(configuration, use.parameter, use.type, text):
+            remedy = (
+                f"correct the line; Postfix's {use.setting} would defer mail that gets as far as the fault. "
+                "If an earlier restriction of the line always decides, give --force"
+            )
             raise Rejected(f"{name}, {fault}", subject=name, remedy=remedy)
 
 

@@ -115,7 +115,8 @@ class Writer:
                 to_key(name)  # `config set` can make any key.
                 is_new = self._written.get(name, (None, {}))[0] != wanted[name]
                 if configuration is not None and is_new and (self._folder / name).exists():  # No file would be worse.
-                    check_usable(configuration, uses, name, unpack(name, wanted[name]))
+                    # The administrator may have overruled a doubt, so only a certain fault keeps the former file.
+                    check_usable(configuration, uses, name, unpack(name, wanted[name]), force=True)
                 if self._write(name, wanted[name]):
                     log.info("%s is written", self._folder / name)
                     if name.endswith(PATTERNS) or name in read_once:
