@@ -205,7 +205,7 @@ class Configuration:
         # `postconf` prints all white space as single spaces, which changes the meaning of a pattern.
         for setting, text in _settings_in_files(self.directory):
             if written.get(setting) == _with_single_spaces(text):
-                written[setting] = text
+                written[setting] = _without_carriage_returns(text)
         # Such a text is a default of Postfix and not the administrator's, who would hardly recognize it.
         defaults = [name for name in self.parameters if written.get(name, "").startswith("${{$compatibility_level}")]
         return written | {name: self.parameters[name] for name in defaults}
@@ -263,6 +263,18 @@ def _settings_in_files(directory: Path) -> Iterator[tuple[str, str]]:
 def _split_assignment(assignment: str) -> tuple[str, str]:
     name, _, text = assignment.partition("=")
     return name.strip(), text.strip(string.whitespace)
+
+
+def _without_carriage_returns(text: str) -> str:
+    """Return a value without the CRs of its continued lines. One within a pattern is part of the pattern, and stays."""
+    tables = [range(start, end) for start, end in item_spans(text) if re.search("(pcre|regexp):{", text[start:end])]
+
+    def replacement(found: re.Match[str]) -> str:
+        is_in_table = any(found.start() in table for table in tables)
+        is_between_rules = text[found.end() :].lstrip().startswith(("{", "}"))
+        return found[0] if is_in_table and not is_between_rules else ""
+
+    return re.sub(r"\r(?=\s)", replacement, text)
 
 
 def _with_single_spaces(text: str) -> str:

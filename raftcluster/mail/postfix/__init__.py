@@ -5,8 +5,8 @@ can show. `use` says what the node offers.
 
 `restrictions`, `relaying`, `policy_services`, `paths`, `filter_rules` and `instances` work out how mail travels through
 the site. The modules that end in `_lines` or `_check` have the rules of one feature, as have `shared_tables` and
-`moving_in`. `syntax` finds typing errors, and `port_clashes` other uses of the node's port. `edits` turns changes into
-commands. Nothing here writes a file of Postfix.
+`moving_in`. `syntax` finds typing errors, `port_clashes` other uses of the node's port, and `refused_clients` clients
+that cannot relay. `edits` turns changes into commands. Nothing here writes a file of Postfix.
 
 These words have a fixed meaning in the package:
 

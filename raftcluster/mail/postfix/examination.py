@@ -15,7 +15,7 @@ from typing import Final, Literal
 from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, look_up, read_configuration
-from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, relaying, unserved
+from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, refused_clients, relaying, unserved
 from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
 from raftcluster.mail.postfix.instances import other_instances
 from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
@@ -86,6 +86,7 @@ class _Examiner:
         if use.policy is not None:
             self._describe_deep_tests()
             self._describe_correspondents(use.policy)
+            self._unjudged += refused_clients.remarks(configuration, use.policy)
         if use.files is not None:
             names = sorted({file_use.name for file_use in find_uses(configuration, Path(use.files))})
             self._seen.append(f"Of the files in {use.files}, Postfix names {', '.join(names) or 'none'}.")
@@ -126,6 +127,8 @@ class _Examiner:
                 )
         for asked in policy_services.other_services(self._configuration, entrance, policy):
             self._unjudged.append(f"If the policy service {asked} greylists, too, senders wait twice.")
+        for milter in paths.greylisting_milters(self._configuration, entrance):
+            self._unjudged.append(f"If the milter {milter} greylists, too, senders wait twice.")
 
     def _describe_deep_tests(self) -> None:
         """Note postscreen's tests after the greeting, after which even a good client has to connect again."""

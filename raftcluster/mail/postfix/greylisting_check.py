@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService
-from raftcluster.mail.postfix import paths, policy_services, port_clashes, relaying
+from raftcluster.mail.postfix import paths, policy_services, port_clashes, refused_clients, relaying
 from raftcluster.mail.postfix.policy_services import ASK, MOVE_IN, address
 from raftcluster.mail.postfix.relaying import OWN_NETWORKS
 from raftcluster.mail.postfix.restrictions import (
     BEFORE_RCPT,
     LISTS,
     RECIPIENTS,
-    RELAYING,
     TRIAL,
     Restriction,
     restrictions,
@@ -47,7 +46,7 @@ def _check_server(
     for *before, last in ways:
         if last.name == ASK:  # Otherwise a table chooses which mail is greylisted, and that is not judged.
             yield from _check_own_mail(configuration, server, before, last, is_entrance=is_entrance)
-            yield from _check_relay_clients(configuration, server, before)
+    yield from refused_clients.check(configuration, server, policy)
 
     for list_name in (*LISTS, *configuration.classes(server)):
         for restriction in relaying.reachable(restrictions(configuration, server, list_name)):
@@ -104,37 +103,6 @@ def _check_own_mail(
         clients = "in mynetworks" if permits[0] == OWN_NETWORKS else f"that may relay by `{permits[0]}`"
         problem = f"Clients {clients} reach the policy server, so your own mail is greylisted."
         yield _warning(question.setting, problem, f"Take `{question}` out. {RUN_LINES}")
-
-
-def _check_relay_clients(
-    configuration: Configuration, server: MasterService, before: Sequence[Restriction]
-) -> Iterator[Finding]:
-    """Yield a finding if a barrier before the question rejects clients that this port's own relay restrictions permit.
-
-    That happens if `reject_unauth_destination` was added to main.cf together with the question, for the sake of
-    another port. Mail has to pass both lists, so a permit in the relay restrictions does not get it past that barrier.
-    """
-    if all(entrance == server for entrance in paths.entrances(configuration)):
-        return  # There is no other entrance for which the barrier could have been added.
-    if RELAYING not in server.overrides or not before:
-        return
-    barrier = before[-1]
-    if barrier.name != "reject_unauth_destination" or barrier.setting != RECIPIENTS or barrier.is_trial:
-        return
-    permits = relaying.relay_permits(configuration, restrictions(configuration, server, RELAYING)) or []
-    present = {str(restriction) for restriction in before}
-    overruled = [permit for permit in permits if permit not in present]
-    if not overruled:
-        return
-
-    problem = f"{server.key} lets clients relay by `{overruled[0]}`, but {barrier.name} in this list refuses them"
-    # A table or policy service before the barrier may name the same clients.
-    earlier_permits = relaying.relay_permits(configuration, before) or []
-    lookups = [permit for permit in earlier_permits if permit not in relaying.CLIENT_PERMITS]
-    if lookups:
-        problem += f", unless `{'` or `'.join(lookups)}` permits them, too"
-    remedy = f"If it was added for greylisting, take it out together with {ASK}. {RUN_LINES}"
-    yield _warning(barrier.setting, f"{problem}.", remedy)
 
 
 def _check_question(configuration: Configuration, server: MasterService, question: Restriction) -> Iterator[Finding]:

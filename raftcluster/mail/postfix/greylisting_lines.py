@@ -43,7 +43,7 @@ from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 VARIABLE: Final = "raftcluster_greylisting"
 """If other SMTP servers share the list, this parameter holds the addition, and they override it with an empty value."""
 
-_REJECT_UNLISTED: Final = "reject_unlisted_recipient"
+REJECT_UNLISTED: Final = "reject_unlisted_recipient"
 _DEFAULT_ATTRIBUTES: Final = " timeout=5s, default_action=DUNNO }"
 """The policy check ends like this unless the node has other attributes. With DUNNO, mail passes while it is down."""
 
@@ -128,6 +128,11 @@ def _check_understood(configuration: Configuration, entrance: MasterService, pol
         address = policy_services.address(greylisters[0].argument)
         problem = f"{setting} asks {address}, which seems to be another greylister"
         raise Refusal(problem, subject=setting, remedy=policy_services.MOVE_IN)
+    milters = paths.greylisting_milters(configuration, entrance)
+    if milters:
+        setting = configuration.setting("smtpd_milters", entrance)
+        problem = f"{setting} has {milters[0]}, which seems to be another greylister"
+        raise Refusal(problem, subject=setting, remedy="take it out, or add the policy check by hand if it is none")
 
     # After warn_if_reject, Postfix only logs what the policy server answers. A second check would overrule that choice.
     for question in policy_services.questions(configuration, entrance):
@@ -271,22 +276,28 @@ def _place_at(configuration: Configuration, entrance: MasterService, list_name: 
         # The policy check would then act wherever else that text is used.
         return None
 
-    # Postfix rejects unknown recipients only after the lists. Without an earlier rejection, mail to them would be
-    # deferred first, and its retry would make the sender a known one.
-    has_rejection = any(restriction.name == _REJECT_UNLISTED and not restriction.is_trial for restriction in before)
-    if _can_refuse_unlisted(configuration, entrance, list_name, items[position:]) and not has_rejection:
-        guards.append(_REJECT_UNLISTED)
+    if should_refuse_unlisted(configuration, entrance, list_name, before, items[position:]):
+        guards.append(REJECT_UNLISTED)
     return _Place(setting, offset, tuple(guards))
 
 
-def _can_refuse_unlisted(
-    configuration: Configuration, entrance: MasterService, list_name: str, after: Sequence[Restriction]
+def should_refuse_unlisted(
+    configuration: Configuration,
+    entrance: MasterService,
+    list_name: str,
+    before: Sequence[Restriction],
+    after: Sequence[Restriction],
 ) -> bool:
-    """Return True if Postfix would reject an unknown recipient anyway, so that it may do so before the policy check.
+    """Return True if unknown recipients reach the policy check, although Postfix rejects them after the lists.
 
-    `after` has the restrictions that follow the policy check in its list. An earlier rejection changes the outcome if
-    one of them, or one in a later list, answers DISCARD, with which Postfix accepts the mail and drops it.
+    Mail to them is then deferred first, and its retry makes the sender a known one. `before` and `after` have the
+    restrictions around the policy check in its list. An earlier rejection changes the outcome if a later restriction
+    answers DISCARD, with which Postfix accepts the mail and drops it.
     """
+    if any(restriction.name == REJECT_UNLISTED and not restriction.is_trial for restriction in before):
+        return False
+    if paths.has_option(configuration, entrance, "no_unknown_recipient_checks"):
+        return False
     later_restrictions = list(relaying.reachable(after))
     list_names = lists_at_rcpt(configuration, entrance)
     for later_list in list_names[list_names.index(list_name) + 1 :]:

@@ -9,8 +9,9 @@ from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import Configuration, item_spans, read_configuration
 from raftcluster.mail.postfix import greylisting_lines, paths, policy_services
 from raftcluster.mail.postfix.edits import Edits
+from raftcluster.mail.postfix.greylisting_lines import REJECT_UNLISTED, should_refuse_unlisted
 from raftcluster.mail.postfix.policy_services import ASK, address
-from raftcluster.mail.postfix.restrictions import RECIPIENTS, all_restrictions
+from raftcluster.mail.postfix.restrictions import RECIPIENTS, all_restrictions, lists_at_rcpt, restrictions
 
 
 class MoveLines(NamedTuple):
@@ -33,6 +34,7 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
         policy = address(restriction.removeprefix(ASK).strip())
         if _replace(edits, configuration, port, restriction, notes):
             notes += [f"master.cf asks {predecessor}, too. Run: {command}" for command in edits.master_commands]
+            notes += _advice_on_unlisted(configuration, port)
         else:
             notes += _nothing_replaced(configuration, predecessor, port, policy)
             greylisting_lines.add_lines(edits, configuration, policy, restriction)
@@ -87,6 +89,24 @@ def _replace(edits: Edits, configuration: Configuration, port: str, restriction:
     for place in sorted(manual_places):
         notes.append(f"In {place}, replace the other greylister with `{restriction}` by hand.")
     return bool(spans_by_setting or manual_places)
+
+
+def _advice_on_unlisted(configuration: Configuration, port: str) -> list[str]:
+    """Return a note for each setting in which all servers had better reject unknown recipients before they ask."""
+    verdicts: dict[str, list[bool]] = {}
+    for server in paths.servers(configuration):
+        for list_name in lists_at_rcpt(configuration, server):
+            items = restrictions(configuration, server, list_name)
+            for at, item in enumerate(items):
+                if item.name == ASK and not item.is_trial and _is_at(address(item.argument), port):
+                    verdict = should_refuse_unlisted(configuration, server, list_name, items[:at], items[at + 1 :])
+                    verdicts.setdefault(item.setting, []).append(verdict)
+    return [
+        f"In {setting}, put `{REJECT_UNLISTED}` directly before the node's {ASK}. "
+        "Otherwise mail to a mistyped address waits first, and is refused only at its retry."
+        for setting in verdicts
+        if all(verdicts[setting])
+    ]
 
 
 def _nothing_replaced(configuration: Configuration, predecessor: str, port: str, policy: str) -> list[str]:

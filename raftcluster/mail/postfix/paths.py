@@ -167,6 +167,14 @@ def has_spam_milter(configuration: Configuration, service: MasterService) -> boo
     return any(_SPAM_MILTER_PATTERN.search(milter) for milter in marking_milters(configuration, service))
 
 
+def greylisting_milters(configuration: Configuration, server: MasterService) -> list[str]:
+    """Return the milters of an SMTP server that seem to greylist, by a word in their address."""
+    if has_option(configuration, server, "no_milters"):
+        return []
+    milters = split_list(configuration.value("smtpd_milters", server))
+    return [milter for milter in milters if re.search(r"gr[ea]y-?list|milter-gr[ea]y", milter, re.IGNORECASE)]
+
+
 def has_flags_for_one(transport: MasterService) -> bool:
     """Return True if the service adds Delivered-To or X-Original-To, which it can do for one recipient only."""
     return re.search(r"\bflags=\w*[DO]", transport.arguments) is not None

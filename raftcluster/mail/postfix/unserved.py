@@ -5,6 +5,7 @@ That happens when a node is started without the options that it had, or with oth
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,8 @@ _SOCKET_LISTS: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
 """In these files, the kernel lists the TCP sockets of this host."""
 _LISTEN_STATE: Final = "0A"
 """The kernel's lists have this state for a socket that listens."""
+_NODE_ADDRESS: Final = re.compile(r"raftcluster|:(?:10023|9781)$")
+"""This finds the addresses that the manual gives to a node's policy server."""
 
 
 def check_quarantine(configuration: Configuration) -> Iterator[Finding]:
@@ -40,13 +43,26 @@ def check_policy(configuration: Configuration, policy: str | None) -> Iterator[F
             if policy_services.is_server(configuration, asked, policy):
                 return
     for question, asked in address_by_question.items():
-        # The line that a node prints has these attributes, and the usual lines of other policy services have none.
-        attributes = policy_services.attributes(question.argument)
-        is_for_node = "timeout" in attributes and "default_action" in attributes
-        if is_for_node and _is_unanswered(configuration, asked):
+        if _is_for_node(configuration, question.argument) and _is_unanswered(configuration, asked):
             problem = f"Postfix asks {asked}, where the node runs no policy server, so nothing is greylisted."
             remedy = f"Give the node --policy {asked}, or take that check out of the restrictions."
             yield Finding("error", "greylisting", question.setting, problem, remedy)
+
+
+def _is_for_node(configuration: Configuration, argument: str) -> bool:
+    """Return True if the argument of a question looks like one that a node has printed.
+
+    Other policy services have a timeout and a default action, too. So the address or the values must be a node's.
+    """
+    asked = policy_services.address(argument)
+    attributes = policy_services.attributes(argument)
+    if "timeout" not in attributes or "default_action" not in attributes:
+        return False
+    if f"{asked.removeprefix('unix:private/')}/unix" in configuration.services:
+        return False  # Postfix itself starts this service.
+    action = attributes["default_action"] or ""
+    has_usual_values = attributes["timeout"] == "5s" and action.startswith(("DUNNO", "DEFER_IF_PERMIT 4.3.0"))
+    return has_usual_values or bool(_NODE_ADDRESS.search(asked))
 
 
 def _is_unanswered(configuration: Configuration, asked: str) -> bool:

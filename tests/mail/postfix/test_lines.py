@@ -171,3 +171,32 @@ def test_the_lines_ask_for_a_restart_of_the_content_filter(tmp_path):
 def test_the_port_for_released_mail_offers_no_login(tmp_path):
     lines = Site(tmp_path, "smtpd_sasl_auth_enable = yes").command("lines", *QUARANTINE).stdout
     assert f"{PORT}/smtpd_sasl_auth_enable=no" in lines
+
+
+def test_no_greylisting_is_added_beside_milter_greylist(tmp_path):
+    done = Site(tmp_path, "smtpd_milters = unix:/run/milter-greylist/milter-greylist.sock").command("lines", *POLICY)
+    assert (done.returncode, done.stdout) == (4, "")
+    assert "seems to be another greylister" in done.stderr
+
+
+def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
+    table = "regexp:{\n {/^a  b/ REJECT},\n {/^c/ REJECT}\n }"
+    main = f"{RECIPIENTS} =\n permit_mynetworks,\n check_helo_access {table}\n reject_unauth_destination\n"
+    expected = Site(tmp_path, main).command("lines", "--json", *POLICY).stdout
+    assert ASK in expected
+    assert Site(tmp_path, main.replace("\n", "\r\n")).command("lines", "--json", *POLICY).stdout == expected
+
+
+@pytest.mark.parametrize(
+    ("restrictions", "is_advised"),
+    [
+        ("POSTGREY", True),
+        ("reject_unlisted_recipient, POSTGREY", False),
+        ("POSTGREY, check_recipient_access inline:{gone@example.org=DISCARD}", False),
+        ("POSTGREY\nsmtpd_reject_unlisted_recipient = no", False),
+    ],
+)
+def test_a_move_advises_to_refuse_unknown_recipients_first(tmp_path, monkeypatch, restrictions, is_advised):
+    monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
+    Site(tmp_path, f"{RECIPIENTS} = {restrictions}".replace("POSTGREY", "check_policy_service inet:127.0.0.1:60000"))
+    assert ("`reject_unlisted_recipient`" in str(move_lines("postgrey", "60000", ASK).notes)) == is_advised

@@ -396,7 +396,9 @@ def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
     monkeypatch.setenv("MAIL_CONFIG", str(Site(tmp_path, main, master).folder))
     found = move_lines("postgrey", "60000", ASK)
     assert found.main_cf == lines
-    assert note in " ".join(found.notes) and bool(found.notes) == bool(note)
+    notes = [each for each in found.notes if "mistyped address" not in each]  # `test_lines` judges that advice.
+    assert note in " ".join(notes)
+    assert bool(notes) == bool(note)
 
 
 @pytest.mark.parametrize(

@@ -74,6 +74,10 @@ def test_a_policy_server_that_does_not_run(tmp_path: Path, has_another_address: 
         assert f"Give the node --policy unix:{tmp_path}/missing" in alarm(node)
         Site(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=""))
         assert alarm(node) == "", "this is the line of another policy service"
+        Site(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=", timeout=10s, default_action=DUNNO"))
+        assert alarm(node) == "", "a node prints another timeout"
+        Site(tmp_path, asking("unix:private/spf"), "spf unix - n n - 0 spawn user=nobody argv=/usr/bin/policyd-spf")
+        assert alarm(node) == "", "Postfix starts this service"
 
 
 def test_a_quarantine_that_does_not_run(tmp_path: Path) -> None:

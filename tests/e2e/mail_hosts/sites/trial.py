@@ -71,6 +71,8 @@ class Trial:
         self.random = Random(seed)
         self.options = ("--marked-by", site.marker) if site.names_marker else ()
         self.outsider = Caller(1, site.ports[0], "outsider")
+        self.changed_ports = site.ports[:1]
+        """At these ports, strangers may have to wait, and marked mail may be held."""
         self.callers = [Caller(1, port, client) for port in site.ports for client in CLIENTS]
         self.callers += [Caller(2, 25, "outsider")] * site.has_backup
         self.declined: set[str] = set()
@@ -101,7 +103,7 @@ class Trial:
         after = self.observe(self.callers, self.before)
         self.judge_replies(after)
         self.judge_mail(after)
-        findings = self.findings()
+        findings = [each for each in self.findings() if not self.was_refused(each["problem"])]
         assert {each["feature"] for each in findings} == self.declined, f"rule 3: {findings}"
         if self.is_exempted:
             assert "that may be all mail" in world.command(world.primary, "check", *self.options).stdout, "rule 3"
@@ -134,6 +136,14 @@ class Trial:
 
     def findings(self) -> list[dict[str, str]]:
         return json.loads(self.world.command(self.world.primary, "check", "--json", *self.options).stdout)["findings"]
+
+    def was_refused(self, problem: str) -> bool:
+        """Return True if a finding names clients that Postfix did not let relay even before the lines."""
+        found = re.match(r"(\w+)/\w+ lets clients relay by `(permit_sasl_authenticated|check_client_access)", problem)
+        if found is None:
+            return False
+        port = {"submission": 587, "2525": 2525}.get(found[1], 25)
+        return not _relays(self.before.first[Caller(1, port, "login" if "sasl" in found[2] else "partner")])
 
     def observe(self, callers: list[Caller], before: Observation | None) -> Observation:
         world = self.world
@@ -180,7 +190,7 @@ class Trial:
             if "virtual_alias_maps" not in self.site.main and former[1] >= 400:
                 allowed += ((former[0], 550, former[2], allowed[-1][3]), (former[0], 550, *former[2:]))
             assert codes in allowed, f"rule 1: {caller} got {former}, and gets {codes}"
-            is_incoming = caller.port == self.outsider.port and caller.client in ("outsider", "partner")
+            is_incoming = caller.port in self.changed_ports and caller.client in ("outsider", "partner")
             if _relays(former) or not is_incoming:
                 assert GREYLISTED not in after.first[caller], f"rule 1: {caller} is greylisted"
         is_greylisted = after.first[self.outsider][0] == GREYLISTED
@@ -197,7 +207,7 @@ class Trial:
                 must_hold = mail.is_marked and mail.caller.client == "outsider" and "quarantine" not in self.declined
                 assert not (must_hold and former), f"rule 3: {mail} is not held"
                 continue
-            takes_incoming_way = mail.caller.port == self.outsider.port or any(
+            takes_incoming_way = mail.caller.port in self.changed_ports or any(
                 "scanner" in each.passed for each in former
             )
             assert mail.is_marked and takes_incoming_way, f"rule 1: {mail} is held"

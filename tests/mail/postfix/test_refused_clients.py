@@ -1,0 +1,46 @@
+"""`postfix check` finds the clients that the line of a former README keeps from relaying."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.mail.postfix.site import ASK, OWN_CLIENTS, PARTNERS, POLICY, RECIPIENTS, RELAYING, Site
+
+UNDONE = f"{RECIPIENTS} = permit_mynetworks, reject_unauth_destination"
+FORMER = f"{UNDONE}, {ASK}"
+LOGINS = "smtpd_sasl_auth_enable=yes"
+SUBMISSION = f"submission inet n - n - - smtpd -o {LOGINS}"
+BY_TABLE = f"{RELAYING} = {PARTNERS}, reject_unauth_destination"
+BY_CERTIFICATE = f"{RELAYING} = permit_tls_clientcerts, reject_unauth_destination"
+CERTIFICATES = "smtpd_tls_ask_ccert = yes\nrelay_clientcerts = inline:{AA:BB=branch}"
+
+
+@pytest.mark.parametrize("line", [FORMER, UNDONE])
+@pytest.mark.parametrize(
+    ("main", "master"), [(LOGINS, ""), ("", SUBMISSION), (BY_TABLE, ""), (f"{BY_CERTIFICATE}\n{CERTIFICATES}", "")]
+)
+def test_a_harmed_site_gets_a_warning(tmp_path, line, main, master):
+    done = Site(tmp_path, f"{line}\n{main}", master).command("check", *POLICY)
+    assert "reject_unauth_destination in this list refuses them" in done.stdout
+    assert "error:" not in done.stdout
+    assert done.returncode == 16
+
+
+@pytest.mark.parametrize(
+    ("main", "master"),
+    [
+        ("", ""),
+        (BY_CERTIFICATE, ""),
+        (LOGINS, f"{SUBMISSION} -o {RECIPIENTS}=permit_sasl_authenticated,reject"),
+        (f"{LOGINS}\n{RELAYING} = permit_mynetworks, reject_unauth_destination", ""),
+    ],
+)
+def test_a_site_that_the_line_fits_gets_no_finding(tmp_path, main, master):
+    assert Site(tmp_path, f"{FORMER}\n{main}", master).findings(*POLICY) == []
+
+
+def test_a_list_that_may_be_the_sites_own_gets_a_remark(tmp_path):
+    site = Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}\n{BY_TABLE}")
+    done = site.command("check", *POLICY)
+    assert f"may refuse clients that relay by `{PARTNERS}`" in done.stdout
+    assert done.returncode == 0
