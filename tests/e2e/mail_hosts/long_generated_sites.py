@@ -8,6 +8,7 @@ import pytest
 
 from tests.e2e.mail_hosts.sites import public
 from tests.e2e.mail_hosts.sites.generator import generate
+from tests.e2e.mail_hosts.sites.recipes import RECIPES, RecipeTrial
 from tests.e2e.mail_hosts.sites.trial import Trial, judge_declines
 from tests.e2e.mail_hosts.sites.world import running_world
 
@@ -34,3 +35,9 @@ def test_at_most_a_tenth_of_the_generated_sites_are_declined(world):
 def test_a_generated_site_keeps_the_rules(world, seed):
     declined = Trial(world, generate(seed), seed).run()
     print(f"site {seed} is declined for: {', '.join(sorted(declined)) or 'nothing'}")
+
+
+@pytest.mark.parametrize("name", RECIPES)
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + max(COUNT // 25, 1)))
+def test_a_recipe_keeps_the_rules(world, name, seed):
+    RecipeTrial(world, RECIPES[name], seed).run()

@@ -13,6 +13,7 @@ from raftcluster.mail.postfix import probes
 from raftcluster.mail.quarantine.handing_back import differences, to_outline
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
+from tests.e2e.mail_hosts.sites.recipes import RECIPES, Recipe, RecipeTrial, has_no_restrictions, set_lines
 from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, Site, smtpd
 from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx, judge_declines
 from tests.e2e.mail_hosts.sites.world import GREYLISTED, SERVE, running_world
@@ -194,3 +195,33 @@ def test_mail_of_the_backup_mx_is_released_through_it_unless_that_is_waived(worl
     assert world.backup.start()
     world.release(ids, 1)
     assert [each.recipient for each in world.take_arrivals(subject)] == [BOB]
+
+
+def test_a_doubt_about_an_access_line_can_be_overruled(world, tmp_path):
+    def put(action, *options):
+        (tmp_path / "senders").write_text(f"far.example {action}\n")
+        return world.nodes[1].command("files", "put", "senders.table", str(tmp_path / "senders"), *options)
+
+    world.clear()
+    world.primary.configure(Site(services=SMTP))
+    assert put("REJECT").returncode == 0
+    checks = f"reject_unauth_destination, check_sender_access ${{default_database_type}}:{world.shared}/senders.table"
+    world.primary.configure(Site({"smtpd_recipient_restrictions": checks}, SMTP))
+    assert "--force" in put("permit_auth_destination # since May").stderr
+    assert "would defer mail" in put("permit_auth_destinaton", "--force").stderr
+    assert put("permit_auth_destination # since May", "--force").returncode == 0
+    assert world.primary.start()
+    assert world.talk(25, "outsider", "pal", [ANN]) == (250,)
+
+
+@pytest.mark.parametrize("name", ["readme", "quick start", "first list", "quarantine"])
+def test_a_recipe_keeps_the_rules(world, name):
+    RecipeTrial(world, RECIPES[name], SEED).run()
+
+
+def test_a_recipe_that_refuses_logins_breaks_the_rules(world):
+    line = RECIPES["readme"].pieces[0].text.replace("permit_sasl_authenticated", "reject_unauth_destination")
+    trial = RecipeTrial(world, Recipe([], partial(set_lines, lines=line), [has_no_restrictions]), SEED)
+    trial.callers.sort(key=lambda caller: caller.client != "login")
+    with pytest.raises(AssertionError, match=r"rule 1: .*'login'.* gets .*554"):
+        trial.run()

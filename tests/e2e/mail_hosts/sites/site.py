@@ -23,6 +23,8 @@ SCANNER = 10024
 RETURN = 10025
 SPAM_MILTER = "inet:127.0.0.1:11332"
 SIGNING_MILTER = "inet:127.0.0.1:8891"
+IDLE_MILTER = "inet:127.0.0.1:8899"
+"""This milter adds no header."""
 OTHER_POLICY = "inet:127.0.0.1:7777"
 
 

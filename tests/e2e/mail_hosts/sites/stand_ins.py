@@ -1,4 +1,4 @@
-"""Small servers in the place of the mailboxes, a virus scanner, two milters and another policy service.
+"""Small servers in the place of the mailboxes, a virus scanner, three milters and another policy service.
 
 Each filter leaves a header `X-Passed`. A mail's subject says which of them is to mark it.
 """
@@ -45,6 +45,7 @@ def stand_ins() -> Iterator[dict[str, list[Arrival]]]:
         site.SCANNER: partial(_smtp, _scan, bool),
         _port(site.SPAM_MILTER): partial(_milter, b"spam milter"),
         _port(site.SIGNING_MILTER): partial(_milter, b"signing milter"),
+        _port(site.IDLE_MILTER): partial(_milter, b""),
         _port(site.OTHER_POLICY): _policy,
     }
     with ExitStack() as stack:
@@ -110,7 +111,7 @@ def _milter(name: bytes, incoming: BinaryIO, send: Send) -> None:
             answers = [b"O" + struct.pack("!III", 6, 1, 0)]
         elif packet.startswith(b"LSubject"):
             is_spam = name == b"spam milter" and b"for the milter" in packet
-        elif kind == b"E":
+        elif kind == b"E" and name:
             answers = [b"hX-Passed\0%b\0" % name, *[b"hX-Spam\0Yes\0"] * is_spam, b"c"]
         send(b"".join(len(each).to_bytes(4) + each for each in answers))
 

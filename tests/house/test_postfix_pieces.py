@@ -1,0 +1,42 @@
+"""Each piece of Postfix's configuration that a page shows has a test in which the real Postfix judges it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.e2e.mail_hosts.sites.pieces import Piece, all_pieces, pieces_in
+from tests.e2e.mail_hosts.sites.recipes import CONNECTING, QUARANTINE, RECIPES, TABLES
+from tests.support.checkout import ROOT
+
+JUDGED_ELSEWHERE = {
+    Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_a_doubt_about_an_access_line_can_be_overruled",
+    Piece(CONNECTING, "unix:private/"): "test_policy_line.py::test_smtpd_reaches_a_socket_below_its_queue_directory",
+    Piece(CONNECTING, "-o raftcluster_greylisting="): "mail_hosts/long_generated_sites.py::test_a_generated_site_keeps",
+    Piece(QUARANTINE, "options=no_header_body_checks"): "test_quarantine_lines.py::test_with_a_content_filter",
+    Piece(QUARANTINE, "options = no_address_mappings"): "test_quarantine_lines.py::test_with_a_content_filter",
+}
+"""Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
+
+
+def test_every_piece_is_judged() -> None:
+    judged = list(JUDGED_ELSEWHERE)
+    for recipe in RECIPES.values():
+        judged += filter(None, [*recipe.pieces, recipe.undo])
+    left = all_pieces() - {(piece.page, piece.text) for piece in judged}
+    for page, text in sorted(left):
+        is_quoted = any(piece.page == page and text in piece.text.split() for piece in judged)
+        assert is_quoted, f"add a recipe to tests/e2e/mail_hosts/sites/recipes.py for this piece of {page}:\n{text}"
+
+
+def test_the_other_judges_exist() -> None:
+    for test in JUDGED_ELSEWHERE.values():
+        path, name = test.split("::")
+        assert f"def {name}" in (ROOT / "tests/e2e" / path).read_text()
+
+
+@pytest.mark.parametrize(
+    "code",
+    ["mynetworks = 0.0.0.0/0", "postconf -e soft_bounce=yes", "permit_mynetworks, reject", "25 inet n - n - - smtpd"],
+)
+def test_a_new_piece_is_found(code: str) -> None:
+    assert pieces_in(f"Write `{code}` into `main.cf`, or:\n\n    ```\n    {code}\n    ```\n") == [code, f"{code}\n"]
