@@ -51,6 +51,8 @@ def test_a_file_reaches_the_other_node_is_followed_and_survives_a_restart(tmp_pa
             cluster.stop(1)
             cluster.start(1)
             eventually(lambda: cluster.settled() and passes("new.example"), SECONDS, "the restart")
+            file.write_text("other.example\n")
+            assert "removed: allow client-name new.example" in run("import", "--sync", "--dry-run", str(file))
             run("drop", "partners")
             assert run("files") == "no files\n"
         finally:
