@@ -9,13 +9,23 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from docs.generators import cli_page, events_page, exit_codes_page, logs_page, python_page, settings_page, unit_file
+from docs.generators import (
+    alarms_page,
+    cli_page,
+    events_page,
+    exit_codes_page,
+    logs_page,
+    python_page,
+    settings_page,
+    unit_file,
+)
 from raftcluster.cli.main import main
 
 
 def committed_pages() -> dict[Path, str]:
     """Return the text of each short page, and of the unit that the page on installing names."""
-    pages = {module.PAGE: module.page() for module in (events_page, exit_codes_page, logs_page, settings_page)}
+    generators = (alarms_page, events_page, exit_codes_page, logs_page, settings_page)
+    pages = {module.PAGE: module.page() for module in generators}
     return pages | {unit_file.FILE: unit_file.text()}
 
 

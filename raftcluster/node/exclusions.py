@@ -78,7 +78,7 @@ class Exclusions(Background):
         if self.rollback_detector.is_dirty:
             self._write(self.rollback_detector.evidence.to_value())
 
-    def alarms(self) -> dict[str, str]:
+    def troubles(self) -> dict[str, str]:
         """Return the texts of the alarms by their codes. Call this on the tick thread.
 
         The alarms are about present members, so an alarm ends when its member is removed.

@@ -16,8 +16,7 @@ from raftcluster.events.audit import AuditTrail
 from raftcluster.extension import CheckCounts, ExtendedNode, Extension, Histogram, Metric, NodeContext, StreamService
 from raftcluster.internal.feature_gate import GatedMachine
 from raftcluster.node import hook_answers
-from raftcluster.node.alarms import conditions
-from raftcluster.node.alarms.alarm import CRITICAL
+from raftcluster.node.alarms.catalogue import KINDS
 from raftcluster.node.hook import Hook, is_in_hook
 from raftcluster.node.watched_trail import WatchedTrail
 from raftcluster.status import ClusterOverview, NodeStatus
@@ -28,7 +27,7 @@ _Check = Callable[[Any, Collection[str]], Any]
 
 _STATUS_KEYS: Final = frozenset(NodeStatus.__annotations__)
 _WORKER_FACTS: Final = ("id", "minor", "name", "version")
-_ALARM_CODES: Final = frozenset([*conditions.MEASURED, *conditions.SHARED, *CRITICAL, "extension"])
+_ALARM_CODES: Final = frozenset(code for code, kind in KINDS.items() if kind.is_reserved) | {"extension"}
 """The members draw conclusions from these codes, so a program's extension must not raise them."""
 
 _in_use: Final[WeakValueDictionary[int, object]] = WeakValueDictionary()
@@ -123,7 +122,7 @@ class Extensions:
     def warnings(self) -> list[str]:
         return _joined(self._ask("warnings", lambda answer, _: hook_answers.texts(answer)))
 
-    def alarms(self) -> dict[str, str]:
+    def troubles(self) -> dict[str, str]:
         """Return the troubles of the extensions, by their codes."""
         alarms = _merged(self._ask("alarms", hook_answers.alarms, _ALARM_CODES))
         hooks = self._hooks.copy().values() if self._is_running else ()

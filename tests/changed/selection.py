@@ -26,7 +26,7 @@ CALLED_FOR = {
     "contracts": Rule(
         places=" ".join(LIBRARY),
         tests="""
-            tests/house/test_alarm_page.py tests/house/test_docs.py tests/house/test_failpoints.py
+            tests/house/test_docs.py tests/house/test_failpoints.py
             tests/house/test_imports.py tests/house/test_rules.py tests/house/test_threads.py
             tests/library/test_public_names.py tests/library/test_signatures.py tests/node/test_status_keys.py
             tests/server/test_call_tables.py tests/server/test_rights.py tests/server/test_worker_surface.py

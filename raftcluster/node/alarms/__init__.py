@@ -1,6 +1,7 @@
 """Alarms are conditions that need an operator. Each one is announced once for the whole cluster.
 
-Begin with `monitor`, whose thread repeats these steps:
+`catalogue` has every kind of alarm. The parts of a node report their present faults with `troubles()`, and a *trouble*
+that lasts becomes an alarm. The thread of `monitor` repeats these steps:
 
 1. `sampler` measures the node's state. `disk_watch` tells it about the disk.
 2. `conditions` finds what is wrong in one sample, and has the texts. `progress` finds what only a series of samples

@@ -2,17 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.status import AlarmRow
-
-CRITICAL: Final = frozenset(
-    "no-quorum no-leader degraded alone storage certificate-expired forked tables-differ recovered".split()
-)
-"""These codes mean that a node cannot decide with the cluster, or that it decides by other data.
-
-All other codes are warnings.
-"""
 
 Key = tuple[str, str]
 """An alarm is identified by its code and its subject."""
@@ -38,7 +31,7 @@ class ClusterAlarm(NamedTuple):
     @property
     def level(self) -> str:
         """The alarm's level, which is `warning` or `critical`."""
-        return "critical" if self.code in CRITICAL else "warning"
+        return kind_of(self.code).level
 
     @property
     def title(self) -> str:

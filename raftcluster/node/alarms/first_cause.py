@@ -3,27 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Final
 
 from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.membership.advice import MemberStanding, Situation, look_at, next_step, step_for_outsider
 from raftcluster.node.alarms.alarm import ClusterAlarm
-
-_CONSEQUENCES: Final = (
-    "catching-up no-leader no-quorum alone member-down one-copy degraded checks-late not-ready".split()
-)
-"""These alarms may follow from any other, and from those that stand before them."""
-_OBSTACLES: Final = ("firewall-foreign", "lookup")
-"""These alarms explain why members cannot connect, on whichever host they are raised."""
-_NEEDING_ALL_MEMBERS: Final = ("certificate-expiring", "quarantine-copies", "tables-differ")
-"""The commands that end these alarms may be refused while a member is still joining."""
-_ARGUMENTS: Final = {
-    "certificate-expiring": "certs rotate",
-    "postfix": "postfix check",
-    "tables-differ": "verify",
-    "training": "greylist settings training=false",
-}
-"""Maps an alarm to the arguments of the command that comes next. Other alarms need a repair, or only time."""
+from raftcluster.node.alarms.catalogue import kind_of
 
 
 def first_step(
@@ -42,7 +26,7 @@ def first_step(
         return step
     if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
-    alarm = min(alarms, key=_rank)
+    alarm = min(alarms, key=lambda each: (kind_of(each.code).rank, each.urgency))
     if alarm.code == "forming" and absent:
         return _complete_roster(situation, sorted(absent))
     if alarm.code == "other-cluster" and situation.outsiders:
@@ -53,7 +37,7 @@ def first_step(
     others = sorted(subjects.intersection(situation.standings) - {host})
     commands = [command for each in (host, *others) for command in _commands_for(situation, alarm, each)]
     conditions = []
-    if alarm.code in _NEEDING_ALL_MEMBERS:
+    if kind_of(alarm.code).needs_all_members:
         conditions = [Condition("joined", name) for name in sorted(joining)]
     alternatives = [Alternative(commands, conditions)]
     if alarm.code == "quarantine-copies":
@@ -63,15 +47,11 @@ def first_step(
     return Step(alarm.code, alarm.text, host, alternatives)
 
 
-def _rank(alarm: ClusterAlarm) -> tuple[int, tuple[bool, ClusterAlarm]]:
-    return _CONSEQUENCES.index(alarm.code) if alarm.code in _CONSEQUENCES else -1, alarm.urgency
-
-
 def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
     """Return the step for a running host that has an alarm about an obstacle, or None if there is no such host."""
     # The alarms of a member that is down stay, although their cause may be gone.
     running = situation.having(MemberStanding.UP)
-    obstacles = sorted(alarm for alarm in alarms if alarm.code in _OBSTACLES and alarm.subject in running)
+    obstacles = sorted(alarm for alarm in alarms if kind_of(alarm.code).is_obstacle and alarm.subject in running)
     for alarm in obstacles:
         if alarm.subject == situation.me:  # It comes first, so that two hosts do not point at each other.
             return simple_step(alarm.code, alarm.text, *_commands_for(situation, alarm, situation.me))
@@ -83,14 +63,11 @@ def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> S
 
 def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[HostCommand]:
     """Return what ends an alarm on one of the hosts that have it."""
-    if alarm.code == "background":
-        repair = HostCommand(host, "repair", "correct what the cause names, or else report it as a defect")
-        return [repair, situation.launcher.restart(host)]
-    if alarm.code == "quarantine-copies":
-        return [HostCommand(host, "repair", "get the missing copies as the cause says, if a host still has them")]
-    if alarm.code in _ARGUMENTS:
-        return [situation.launcher.run(host, _ARGUMENTS[alarm.code])]
-    return [HostCommand(host, "repair", alarm.remedy or "do what the cause asks for")]
+    kind = kind_of(alarm.code)
+    if kind.command:
+        return [situation.launcher.run(host, kind.command)]
+    repair = HostCommand(host, "repair", kind.repair or alarm.remedy or "do what the cause asks for")
+    return [repair, situation.launcher.restart(host)] if kind.needs_restart else [repair]
 
 
 def _complete_roster(situation: Situation, absent: Sequence[str]) -> Step:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.status import NodeStatus, has_leader
 
 BEHIND_SECONDS: Final = 3.0
@@ -17,16 +18,6 @@ READY_ENTRIES: Final = 1_000
 """A node with more entries that are committed but not applied is behind, since a check would wait for them."""
 UNWATCHED_SECONDS: Final = 5.0
 """The alarms of a node that has not looked for any for this long say nothing. It usually looks twice a second."""
-
-_REASONS: Final = {
-    "storage": "the disk does not take writes",
-    "no-quorum": "no quorum",
-    "no-leader": "no leader",
-    "catching-up": "catching up",
-    "degraded": "checks are answered without the cluster",
-    "background": "background work fails",
-}
-"""An alarm with one of these codes makes the node that it concerns unfit. Causes stand before their effects."""
 
 
 def unfit_reason(status: NodeStatus) -> str:
@@ -37,7 +28,8 @@ def unfit_reason(status: NodeStatus) -> str:
 def alarmed_reason(status: NodeStatus) -> str:
     """Return the reason if an alarm says that the node is unfit, and otherwise an empty text."""
     codes = {row["code"] for row in status.get("cluster_alarms", ()) if row["subject"] in ("", status["name"])}
-    return next((reason for code, reason in _REASONS.items() if code in codes), "")
+    reasons = [unready for code in codes if (unready := kind_of(code).unready)]
+    return min(reasons).reason if reasons else ""
 
 
 def _missing_evidence(status: NodeStatus) -> str:

@@ -26,6 +26,7 @@ from raftcluster.internal.background import Background, BackgroundTask
 from raftcluster.internal.supervision import Supervision
 from raftcluster.node.alarms import conditions, outlets
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
+from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.first_cause import first_step
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
@@ -131,7 +132,7 @@ class AlarmMonitor(Background):
         sample = self._sampler.sample()
         texts: dict[str, list[str]] = {}
         for each in sorted(self._tracker.own):
-            if each.code in conditions.MEASURED:
+            if kind_of(each.code).is_measured:
                 texts.setdefault(each.code, []).append(str(each))
         alarms = {code: "; ".join(each) for code, each in texts.items()} | dict(sample.troubles)
         if "no-leader" in alarms or "catching-up" in alarms:

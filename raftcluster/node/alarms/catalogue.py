@@ -1,0 +1,927 @@
+"""The catalogue of alarms: every code, with all that follows from it. This module does no input or output.
+
+Codes never change, because operators' commands and the members of other releases go by them. The part that finds a
+fault gives only the code and a text about the case.
+
+`./run docs` generates `docs/reference/alarms.md` from this file. The fields `meaning`, `remedy` and `ends` are Markdown
+for that page.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+from typing import Final, Literal, NamedTuple
+
+
+class Unready(NamedTuple):
+    """Says why a node that has an alarm is not ready."""
+
+    precedence: int
+    """Of several reasons, the one with the lowest number is given."""
+    reason: str
+    """`/ready` shows this text without a login, so it has no names."""
+
+
+@dataclass(frozen=True, slots=True)
+class AlarmKind:
+    """One row of the catalogue."""
+
+    code: str
+    _: KW_ONLY
+    meaning: str
+    """This says when the alarm begins, and what that means for the cluster."""
+    remedy: str
+    """This says what the operator should do."""
+    ends: str
+    """This completes the sentence "It ends ..."."""
+
+    level: Literal["warning", "critical"] = "warning"
+    """An alarm is critical if a node cannot decide with the cluster, or decides by other data."""
+    unready: Unready | None = None
+    """If this is set, the alarm makes the node that it concerns unready."""
+    is_measured: bool = False
+    """This is true if `conditions` finds the alarm in the node's samples. Parts of the node report the others."""
+    is_shared: bool = False
+    """This is true if the parts of several nodes report the same fault, which is one alarm about the whole cluster."""
+
+    rank: int = 0
+    """An alarm may follow from any alarm of a lower rank. So the next step is about one of the lowest."""
+    is_obstacle: bool = False
+    """This is true if the alarm explains why members cannot connect. Its step comes before those for the members."""
+    is_advised: bool = False
+    """This is true if the remedy depends on the other members. The alarm's text then ends with the next step."""
+    short_remedy: str = ""
+    """The alarm itself has this remedy, because the text of its part names only the cause."""
+    command: str = ""
+    """The next step is to run `raftcluster` with these arguments. Other alarms need a repair, or only time."""
+    repair: str = ""
+    """The next step describes the repair with these words, in place of the alarm's own remedy."""
+    needs_restart: bool = False
+    """This is true if the next step restarts the node after the repair."""
+    needs_all_members: bool = False
+    """This is true if the command that ends the alarm may be refused while a member is still joining."""
+
+    @property
+    def is_reserved(self) -> bool:
+        """True if the members draw conclusions from this code, so that a program's extension must not raise it."""
+        return self.is_measured or self.is_shared or self.level == "critical"
+
+
+_MEMBERS_AND_QUORUM: Final = (
+    AlarmKind(
+        "member-down",
+        is_measured=True,
+        rank=5,
+        meaning="""
+            A member has taken no part for 7 s. The text says whether it runs all the same, and how many more voters may
+            fail. A host that has just joined has 10 minutes for its first start.
+            """,
+        remedy="""
+            Take [the next step](../cluster/troubleshooting.md#the-next-step), which is usually to start the member's
+            node.
+            """,
+        ends="""
+            when the member is back or removed, and not when it only [loses its
+            vote](../cluster/repair.md#a-member-is-down-during-a-renewal)
+            """,
+    ),
+    AlarmKind(
+        "no-quorum",
+        level="critical",
+        is_measured=True,
+        unready=Unready(2, "no quorum"),
+        rank=3,
+        meaning="""
+            Too many voters are down or cannot write to their disks, so the cluster accepts no changes. Each node
+            [answers Postfix by itself](../mail/greylisting.md#without-a-quorum).
+            """,
+        remedy="""
+            Start the voters that the text names, or free space on their disks. Only if they are gone for good, [recover
+            the cluster](../cluster/repair.md#recover-from-a-lost-majority).
+            """,
+        ends="when a majority of the voters runs and can write",
+    ),
+    AlarmKind(
+        "no-leader",
+        level="critical",
+        is_measured=True,
+        unready=Unready(3, "no leader"),
+        rank=2,
+        meaning="""
+            A member has reached no leader for 7 s, although a majority of the voters runs. That member cannot make
+            changes.
+            """,
+        remedy="""
+            Fix the connections that the remedy names. If it names none, check the network, the disks and the load of
+            the voters. The remedy may also offer a `raftcluster transfer` command, which moves the leadership to a
+            voter that all voters reach.
+            """,
+        ends="when the member reaches a leader",
+    ),
+    AlarmKind(
+        "alone",
+        level="critical",
+        rank=4,
+        meaning="""
+            For 15 s, this node has had no leader, or has been connected to less than a majority of the voters. `status`
+            on this host shows the alarm, but the alarm command and `health` report `no-quorum` or `no-leader` in its
+            place, unless the node is still joining.
+            """,
+        remedy="""
+            Take [the next step](../cluster/troubleshooting.md#the-next-step) that `status` shows on this host. If the
+            cluster was destroyed while the host was down, [bring it the
+            tombstone](../cluster/members.md#a-member-was-down-during-the-destruction) instead.
+            """,
+        ends="when the node reaches a leader and a majority",
+    ),
+    AlarmKind(
+        "one-copy",
+        is_measured=True,
+        rank=6,
+        meaning="""
+            One of two voters has handed over its vote for [a planned stop](../cluster/two-hosts.md#a-planned-stop). The
+            other voter decides alone, so the latest changes are on one disk only.
+            """,
+        remedy="Start the stopped node. It gets its vote back when it has caught up.",
+        ends="when the stopped host has its vote back, or is removed",
+    ),
+    AlarmKind(
+        "catching-up",
+        is_measured=True,
+        unready=Unready(4, "catching up"),
+        rank=1,
+        meaning="""
+            For 7 s, a member has been fetching a snapshot, or has been more than 3 s behind the other members.
+            Meanwhile it answers checks without the cluster.
+            """,
+        remedy="""
+            This is normal after a member has joined or was down, and you only have to wait. If the alarm lasts, check
+            the member's disk and its load. Unless the text says that the member is slow to apply its log, also check
+            the speed and MTU of its network connection.
+
+            During the transfer, `raftcluster status` on both hosts has a line with its progress:
+
+            ```
+            copy    receiving the tables from mx1: 420.0 of about 1,600.0 MB, 0:04:10 left
+            ```
+            """,
+        ends="when the member is up to date",
+    ),
+    AlarmKind(
+        "copy-outrun",
+        meaning="""
+            A member cannot catch up, because more changes have arrived during its snapshot transfer than the leader can
+            [keep for it](limits.md#catching-up). The transfer begins again, and meanwhile the member answers checks
+            without the cluster.
+            """,
+        remedy="Give that host a faster network or disk, or wait for an hour with less mail.",
+        ends="when a transfer has succeeded",
+    ),
+    AlarmKind(
+        "not-ready",
+        rank=9,
+        meaning="""
+            The node has not shown in the last seconds that it [can do its job](../cluster/monitoring.md#what-ok-means),
+            and no other alarm says so. `health`, `status`, the status page and the metrics show this warning at once.
+            It runs no alarm command, and makes no event and no notification.
+            """,
+        remedy="""
+            This is normal for a moment after a start. If it lasts, look at that node's log. If the text says that the
+            alarm monitor has stalled, restart the node.
+            """,
+        ends="when the node shows again that it can do its job",
+    ),
+    AlarmKind(
+        "observers-down",
+        meaning="""
+            One or more [observers](../cluster/members.md#observers), which are members that never vote, have been
+            silent for 7 s. One warning stands for all of them. The quorum is not affected.
+            """,
+        remedy="""
+            Start them, or check the network path to them. Remove an observer that is gone for good with
+            `raftcluster members remove NAME`.
+            """,
+        ends="when all observers are back or removed",
+    ),
+    AlarmKind(
+        "observers-CODE",
+        meaning="""
+            One or more observers have the alarm with the code CODE. For example, `observers-storage` stands for
+            [`storage`](#storage). This alarm is always a warning, and its text names the observers.
+            """,
+        remedy="Follow the entry for CODE on those hosts.",
+        ends="when no observer has the alarm CODE",
+    ),
+    AlarmKind(
+        "other-cluster",
+        meaning="""
+            A node of another cluster answers at the address of a member. Usually `raftcluster init` was run on that
+            host by mistake.
+            """,
+        remedy="""
+            If so, run `raftcluster destroy` on that host, and make sure that the name you confirm is that of the
+            unwanted cluster. Then [replace the member](../cluster/members.md) with the emptied host, as the text
+            describes.
+
+            The alarm also names a host that runs another cluster although it is on the roster, or was given up by
+            `recover`. That host may have data that you need, so do not destroy it, but [let it
+            rejoin](../cluster/repair.md#if-old-members-return).
+            """,
+        ends="when that host no longer answers for another cluster",
+    ),
+    AlarmKind(
+        "recovered",
+        level="critical",
+        is_shared=True,
+        meaning="""
+            `raftcluster recover` was run on another member, which continues as a separate cluster. This node still
+            belongs to the old cluster, and [accepts no changes](../cluster/repair.md#if-old-members-return).
+            """,
+        remedy="""
+            To move this host to the recovered cluster, [invite it there and let it
+            rejoin](../cluster/repair.md#recover-from-a-lost-majority). To keep the old cluster instead, remove the
+            recovered member here with `raftcluster members remove NAME`. If the other voters are too few for that, run
+            `raftcluster recover` here.
+            """,
+        ends="when you have chosen one of the two clusters in that way",
+    ),
+    AlarmKind(
+        "destroy-waits",
+        is_shared=True,
+        meaning="""
+            `raftcluster destroy` was run, but the destruction cannot finish until a majority of the voters has
+            confirmed it.
+            """,
+        remedy="Start the members that are down.",
+        ends="with the destruction",
+    ),
+)
+
+_NETWORK: Final = (
+    AlarmKind(
+        "link-down",
+        is_measured=True,
+        meaning="""
+            Two members run, but for 14 s they have had one of these faults:
+
+            * They have no link, although a third member reaches both.
+            * They have a link, but one of them cannot open a further connection, as for held mail, a snapshot or a
+              status. The text names the address and the port that it dials, the addresses from which it does so, and
+              the error. The node finds this when it first needs such a connection, and then tries again every few
+              seconds. Connections to an arbiter do not count, because it may be [behind
+              NAT](network.md#without-a-forwarded-port).
+            """,
+        remedy="""
+            Check the network and the firewalls on the path that the alarm names. If the node's own firewall on the
+            other host [does not admit the address](network.md#hosts-with-several-addresses), let the host connect from
+            its advertised one.
+            """,
+        ends="when the link or the further connection is made",
+    ),
+    AlarmKind(
+        "link-slow",
+        is_measured=True,
+        meaning="""
+            For 30 s, round trips between two members have taken more than 0.3 s, and half as long again as their
+            distance explains. More than 0.75 s always counts. That can cause needless leader elections.
+            """,
+        remedy="Check the network between the two hosts, and their load.",
+        ends="when the round trips have been shorter for 7 s",
+    ),
+    AlarmKind(
+        "link-unstable",
+        is_measured=True,
+        meaning="Two members have lost their connection 5 times within 2 minutes.",
+        remedy="""
+            See in their logs whether one of the nodes keeps crashing. If not, check the network and the firewalls
+            between them.
+            """,
+        ends="30 s after the last 2 minutes have had fewer losses",
+    ),
+    AlarmKind(
+        "not-receiving",
+        is_measured=True,
+        meaning="""
+            A member is connected to another member, but has received none of that member's regular reports for 9 s.
+            """,
+        remedy="""
+            Check the load and the disk of the silent member. Then check the network between them, which may be too
+            slow, or drop large packets because of a wrong MTU.
+            """,
+        ends="when the reports arrive again",
+    ),
+    AlarmKind(
+        "lookup",
+        is_measured=True,
+        is_obstacle=True,
+        meaning="""
+            For 7 s, a node has been unable to resolve the host name of a member. Existing connections stay, but the
+            node may be unable to connect again.
+            """,
+        remedy="""
+            Correct DNS or `/etc/hosts` on the host that the alarm names. Or give the member an IP address with
+            `raftcluster members move NAME ADDRESS:PORT`.
+
+            The alarm is also raised, after 2 s, on a host that has lost the IP address at which the other members dial
+            it. They then cannot fetch held mail from it. [Change its address](../cluster/members.md#change-an-address)
+            as the text says.
+            """,
+        ends="when the names resolve, and the host has its address",
+    ),
+    AlarmKind(
+        "firewall",
+        short_remedy="install nftables on that host, and run its node as root or with CAP_NET_ADMIN",
+        meaning="""
+            The node cannot update [its nftables rules](../cluster/install.md#ports-and-firewall). The rules may keep
+            out a host that has joined or moved.
+            """,
+        remedy="""
+            Install nftables on that host, and run the node as root or with `CAP_NET_ADMIN`. The text has the error of
+            `nft`.
+            """,
+        ends="when the node has updated its rules",
+    ),
+    AlarmKind(
+        "firewall-foreign",
+        is_obstacle=True,
+        meaning="A firewall rule that does not belong to raftcluster blocks the cluster's port on this host.",
+        remedy="Open the port for the other members. The text has the command for that.",
+        ends="when the node finds the port open",
+    ),
+)
+
+_DISKS_AND_DATA: Final = (
+    AlarmKind(
+        "disk-low",
+        is_measured=True,
+        meaning="The file system of a node's data directory has less than 10 % and less than 1 GiB free.",
+        remedy="""
+            Free some space before the disk is full. If the node's data file has grown, you may [get space
+            back](../cluster/repair.md#get-disk-space-back) from it.
+            """,
+        ends="when the free space is a quarter above the threshold",
+    ),
+    AlarmKind(
+        "storage",
+        level="critical",
+        is_measured=True,
+        unready=Unready(1, "the disk does not take writes"),
+        meaning="""
+            A node cannot store changes, and so cannot vote. Its disk is full, has failed, or has not answered for 5 s.
+            """,
+        remedy="""
+            If [the disk is full](../cluster/repair.md#a-full-disk), free some space. If the disk hangs, look at
+            `dmesg`, and see whether the file system is frozen. In both cases the node resumes by itself. If a write has
+            failed, the node stops: repair the disk, and start the node again.
+            """,
+        ends="when the disk takes writes again",
+    ),
+    AlarmKind(
+        "background",
+        unready=Unready(6, "background work fails"),
+        repair="correct what the cause names, or else report it as a defect",
+        needs_restart=True,
+        short_remedy=(
+            "fix the cause that the log of that node names, or report its traceback as a defect, and restart the node"
+            " if the alarm stays"
+        ),
+        meaning="""
+            Some work of the node is not done. The text names the job or the thread, and the node's log has the errors.
+
+            * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
+              row, and has not succeeded within 5 s. The alarm ends with its next success; for checks also a minute
+              after the last failure.
+            * **A socket is gone.** The file of the control, group, worker or policy socket was deleted or replaced, and
+              the node has been unable to make it again for 5 s. It creates no folder, and takes no path at which
+              another program listens. The alarm ends when the node listens there again; it tries every second.
+            * **A step has not advanced.** A job has been hanging for 30 s. The alarm ends when the step goes on.
+            * **A thread has failed.** It has hit a bug, and retries with a backoff from 1 s to 30 s. The alarm ends
+              when it has worked for 10 s.
+            * **A thread has ended.** It has hit a bug, and does not come back by itself. The alarm ends with a restart.
+            """,
+        remedy="""
+            Fix the cause if the text or the log names one, such as a folder that the node may not write to. For a step
+            that hangs, look at `dmesg`. Otherwise report the bug with its traceback. If the alarm stays, restart the
+            node.
+            """,
+        ends="as that list says",
+    ),
+    AlarmKind(
+        "backup",
+        meaning="""
+            A scheduled backup has failed, has not advanced for 2 minutes, or [lacks held
+            messages](../cluster/backup.md#if-no-host-has-an-intact-copy-of-a-message) that it should contain.
+            """,
+        remedy="""
+            After a failure, fix the cause that the text names, such as a full disk or a folder that the node may not
+            write to. The node tries again every minute. If messages are missing, start the hosts that have them, or
+            discard those messages.
+            """,
+        ends="with the next complete backup",
+    ),
+    AlarmKind(
+        "diverged",
+        is_shared=True,
+        is_advised=True,
+        meaning="""
+            The tables of one member [differ from those of the
+            majority](../cluster/repair.md#one-node-differs-from-the-majority). That member has stopped.
+            """,
+        remedy="Check its disk, and then run `raftcluster rejoin` on its host.",
+        ends="when the member has rejoined, or is removed",
+    ),
+    AlarmKind(
+        "tables-differ",
+        level="critical",
+        is_shared=True,
+        needs_all_members=True,
+        command="verify",
+        meaning="""
+            The members have different data in a table, and no majority shows which data is right. All nodes keep
+            running.
+            """,
+        remedy="""
+            Start the voters that are down. If the alarm stays, run `raftcluster verify`, and [decide which node is
+            right](../cluster/repair.md#no-majority-shows-which-node-is-right).
+            """,
+        ends="when the tables agree, or a majority shows which member differs",
+    ),
+    AlarmKind(
+        "rolled-back",
+        is_shared=True,
+        is_advised=True,
+        meaning="""
+            A member was [rolled back to a VM snapshot](../cluster/repair.md#hosts-rolled-back-to-a-vm-snapshot) or to a
+            copy of its data directory, and lacks changes that it had acknowledged. That member has stopped.
+            """,
+        remedy="""
+            Run `raftcluster rejoin` on its host. If the other voters are too few, as in a cluster of two, [recover the
+            cluster](../cluster/repair.md#recover-from-a-lost-majority) on one of them instead. The text names the
+            command and its host.
+            """,
+        ends="when the member has rejoined, or is removed",
+    ),
+    AlarmKind(
+        "forked",
+        level="critical",
+        is_shared=True,
+        is_advised=True,
+        meaning="""
+            Split brain: hosts were rolled back to a VM snapshot, and accepted changes before they noticed. The two
+            versions of the data cannot be merged.
+            """,
+        remedy="""
+            [Choose the version to
+            keep](../cluster/repair.md#a-rolled-back-majority-started-while-the-other-hosts-were-away), and let the
+            other hosts rejoin.
+            """,
+        ends="when only hosts with one version of the data are members",
+    ),
+)
+
+_CERTIFICATES_AND_CLOCKS: Final = (
+    AlarmKind(
+        "certificate-expiring",
+        is_measured=True,
+        needs_all_members=True,
+        command="certs rotate",
+        meaning="""
+            The members' certificates expire in less than 21 days, although the cluster should have [renewed
+            them](../cluster/repair.md#certificates) when 30 days were left. The alarm begins after 30 s.
+            """,
+        remedy="""
+            Run `raftcluster certs show` to see whether a renewal is stuck, and fix the causes of any other alarms. Then
+            run `raftcluster certs rotate`.
+            """,
+        ends="when the certificates are renewed",
+    ),
+    AlarmKind(
+        "certificate-expired",
+        level="critical",
+        meaning="""
+            This node's certificate has expired, usually because [the cluster was off for
+            months](../cluster/repair.md#the-whole-cluster-was-off-for-months).
+            """,
+        remedy="""
+            Check the clocks, and start the other members. The cluster renews the certificates once a majority of the
+            voters runs.
+            """,
+        ends="when the node has a valid certificate",
+    ),
+    AlarmKind(
+        "certificate-not-yet-valid",
+        meaning="""
+            This node's certificate is dated in the future. Either the clocks were ahead when the certificate was made,
+            or this host's clock is more than an hour behind. Hosts cannot join meanwhile, and nodes of older releases
+            cannot connect.
+            """,
+        remedy="""
+            Set the clocks right. If the date of the certificates is wrong, the leader renews them once a majority of
+            the voters runs.
+            """,
+        ends="when the node has a valid certificate",
+    ),
+    AlarmKind(
+        "endorsements",
+        is_shared=True,
+        is_advised=True,
+        meaning="""
+            A renewal of the certificates is stuck. A majority of the voters of the previous certificates must *endorse*
+            (sign) the next ones, and too few have done so. The text names the members whose signatures are missing.
+            """,
+        remedy="""
+            Start those members. If they are gone for good, [recover the
+            cluster](../cluster/repair.md#recover-from-a-lost-majority).
+            """,
+        ends="when enough members have signed",
+    ),
+    AlarmKind(
+        "key-lost",
+        is_advised=True,
+        meaning="""
+            The cluster has issued a certificate to this node, but the private key for it is not in the node's data
+            directory. The node cannot use that certificate.
+            """,
+        remedy="""
+            Let the node [rejoin](../cluster/repair.md#rejoin), which gives it another key. If the cluster refuses that,
+            [rejoin with a token](../cluster/repair.md#if-rejoin-is-refused).
+            """,
+        ends="when the node has a certificate and its key",
+    ),
+    AlarmKind(
+        "clock",
+        is_measured=True,
+        meaning="""
+            The clock of a host differs by more than 5 s from the median of all members' clocks. Or cluster time is more
+            than twelve hours from all clocks: then follow the steps for time that is
+            [behind](../cluster/repair.md#cluster-time-is-behind) or
+            [ahead](../cluster/repair.md#cluster-time-is-ahead).
+
+            Mail keeps flowing. Greylisting measures its waits in [cluster time](../glossary.md), so a wrong clock
+            changes a wait by at most 5 %. The host's mail log and events do show its wrong times. If the host is the
+            leader, it hands the leadership to another voter.
+            """,
+        remedy="Synchronize the clock, for example with chrony or systemd-timesyncd.",
+        ends="when the clock has been within 4 s of the median for 7 s, and cluster time is near the clocks",
+    ),
+)
+
+_FORMING_AND_SETTINGS: Final = (
+    AlarmKind(
+        "forming",
+        meaning="""
+            The hosts form their cluster from a [roster](../cluster/roster.md), a list of peers, and have been stuck for
+            30 s. Either a majority of the listed hosts has not joined yet, or the cluster waits for its certificates,
+            or a listed host keeps failing to join.
+            """,
+        remedy="""
+            The text names the hosts, and what each is waiting for. Start all listed hosts, and take those off the
+            roster that are gone for good. On a host that does not join, `raftcluster status` [says why it
+            waits](../cluster/roster.md#when-a-host-waits).
+            """,
+        ends="when the cluster is formed, and no listed host fails to join",
+    ),
+    AlarmKind(
+        "peers",
+        meaning="""
+            The [roster](../cluster/roster.md#changing-the-hosts) does not match the cluster, in one of two ways:
+            """,
+        remedy="""
+            * The members have different lists of peers or different secrets, or one of them has a wrong name for the
+              cluster. No host can join meanwhile. Give all hosts the same settings, and restart them one at a time.
+            * A member is not on the list. Add it to the list on all hosts, give it its listed name with
+              `raftcluster members rename`, or remove it with `raftcluster members remove`.
+            """,
+        ends="when the roster matches the cluster on all members",
+    ),
+    AlarmKind(
+        "mark",
+        meaning="""
+            A host could not write its [marker file](../cluster/roster.md#the-marker-file), which lies outside the data
+            directory and says that the host is a member. If the host ever starts without its data, it could found a
+            second cluster.
+            """,
+        remedy="Set `RAFTCLUSTER_MARKS` to a folder that the node's user may write to, and restart the node.",
+        ends="when the node is restarted without that fault",
+    ),
+    AlarmKind(
+        "variables",
+        meaning="""
+            An environment variable for `raftcluster serve` does not have the effect that you probably meant. The text
+            says why:
+
+            * Its name is misspelled. The text has the likely spelling.
+            * `RAFTCLUSTER_EXTENSION` is neither yes nor no.
+            * `RAFTCLUSTER_FIREWALL` and `RAFTCLUSTER_NO_FIREWALL` both say no.
+            * A comment has become a part of `RAFTCLUSTER_ALARM_COMMAND`.
+            """,
+        remedy="Correct or remove the variable, usually in `/etc/default/raftcluster`, and restart the node.",
+        ends="when the node is restarted without that fault",
+    ),
+    AlarmKind(
+        "config",
+        meaning="""
+            A host cannot put a value of the configuration into effect. It cannot write a [shared
+            table](../mail/shared-tables.md#when-postfix-sees-a-change), or a function that your program gave to
+            `config.apply` has failed, in the node or in a worker.
+            """,
+        remedy="""
+            Correct the value, or fix the cause that the text names. The node or the worker tries again by itself. If a
+            worker ends, the node forgets its error within three minutes.
+            """,
+        ends="when the value is in effect",
+    ),
+)
+
+_GREYLISTING_AND_POSTFIX: Final = (
+    AlarmKind(
+        "degraded",
+        level="critical",
+        is_measured=True,
+        unready=Unready(5, "checks are answered without the cluster"),
+        rank=7,
+        meaning="""
+            For 5 s, a member has answered most checks without the cluster, because the cluster did not decide them in
+            time. The setting `on_unavailable` determines [those answers](../mail/greylisting.md#without-a-quorum).
+
+            For this alarm and for `checks-late`, the verdicts that workers have given without their node count, too, at
+            the moment when the node hears of them. Those of an absence that began before the node's start count only in
+            the metrics.
+            """,
+        remedy="""
+            Look at the other alarms first. Then check that member's log, and the disks and the load of all members.
+            """,
+        ends="when the member has stopped answering checks without the cluster",
+    ),
+    AlarmKind(
+        "checks-late",
+        is_measured=True,
+        rank=8,
+        meaning="""
+            A member has answered at least a tenth of its checks without the cluster, throughout the last 16 s or the
+            last minute, because the cluster decided them too late.
+            """,
+        remedy="""
+            Check the disks, the network and the load of the members. If they are slow by nature, allow more time with
+            `raftcluster serve --deadline`.
+            """,
+        ends="30 s after the share of such checks has fallen below a tenth",
+    ),
+    AlarmKind(
+        "training",
+        command="greylist settings training=false",
+        meaning="The greylist setting `training` is `true`, so all mail passes without delay.",
+        remedy="To greylist again, run `raftcluster greylist settings training=false`.",
+        ends="when the setting is false",
+    ),
+    AlarmKind(
+        "dns",
+        meaning="""
+            A node has no name server, or none of its name servers answers within a second. The node greylists without
+            [SPF](../mail/greylisting.md#spf) and without block lists.
+            """,
+        remedy="Fix the host's resolver, or name a working one with `raftcluster serve --nameserver`.",
+        ends="when a name server answers the node's probes",
+    ),
+    AlarmKind(
+        "dnsbl",
+        meaning="""
+            A DNS block list refuses this host's queries, does not answer, does not exist, or lists every address. The
+            text names the list and the fault.
+            """,
+        remedy="""
+            Check the list's name in the greylist setting `dnsbl`, or take the list out of that setting. Some lists
+            refuse queries that come through a public resolver: use a resolver of your own for them.
+            """,
+        ends="when the list passes the node's test, or is out of the setting",
+    ),
+    AlarmKind(
+        "postfix",
+        command="postfix check",
+        meaning="""
+            A setting of this host's Postfix loses or stalls mail on its way to the policy server or the quarantine. Or
+            Postfix relies on something that the node does not do, usually because the node was started without one of
+            its options: Postfix reads shared tables that the node does not write, or no program listens at its policy
+            server or its quarantine.
+            """,
+        remedy="""
+            The text has the remedy for the first fault. [`raftcluster postfix check`](../mail/postfix.md) on that host
+            names the others.
+            """,
+        ends="when the node's next check of Postfix finds no fault",
+    ),
+    AlarmKind(
+        "postfix-unchecked",
+        meaning="""
+            The node has failed twice in a row to check the settings of Postfix, for example because its user cannot
+            read `main.cf`. A wrong setting would go unnoticed. A host without Postfix does not raise this alarm.
+            """,
+        remedy="Run `raftcluster postfix check` on that host as the node's user, and fix what it reports.",
+        ends="when the node has checked the settings",
+    ),
+    AlarmKind(
+        "maillog",
+        short_remedy=(
+            "check that the disk of that host works and has free space, and that the node may write to the folder "
+            "maillog/ in its data directory; if the alarm stays, restart the node"
+        ),
+        meaning="""
+            A node cannot write its [mail log](../mail/mail-log.md), a write has not returned for 30 s, or the node may
+            have lost entries because its disk failed.
+            """,
+        remedy="""
+            Check that the disk of that host works and has free space, and that the node may write to the folder
+            `maillog/` in its data directory. If the alarm stays, restart the node.
+            """,
+        ends="when the node can write its mail log again",
+    ),
+    AlarmKind(
+        "maillog-export",
+        meaning="""
+            For a minute, a node has been unable to export its [mail log](../mail/mail-log.md), or the destination has
+            accepted nothing. The text names the destination and the error.
+            """,
+        remedy="Check that the destination runs, and that this host can reach it.",
+        ends="when the destination accepts entries again, or the export is turned off",
+    ),
+)
+
+_SHARED_TABLES: Final = (
+    AlarmKind(
+        "files-late",
+        meaning="""
+            A write to a host's folder of [shared tables](../mail/shared-tables.md#when-postfix-sees-a-change) has not
+            finished for 30 s. Postfix on that host keeps using the previous files.
+            """,
+        remedy="Look at `dmesg` on that host, and see whether the file system is frozen.",
+        ends="when the write has finished",
+    ),
+    AlarmKind(
+        "files-unusable",
+        meaning="""
+            The configuration of Postfix names a shared table that does not exist, names it with the wrong type, or uses
+            it as a source of commands.
+            """,
+        remedy="""
+            Store the missing table, or correct [the way Postfix names it](../mail/shared-tables.md#names-and-types).
+            The text says which table is concerned.
+            """,
+        ends="when Postfix names only tables that it can use",
+    ),
+)
+
+_QUARANTINE: Final = (
+    AlarmKind(
+        "quarantine-full",
+        meaning="""
+            The quarantine has reached 90 % of one of its [limits](../mail/quarantine.md#retention-and-limits), or
+            already refuses mail. Mail that it refuses waits in the queue of Postfix.
+            """,
+        remedy="""
+            Discard held mail, or raise the limit that the text names. Or run
+            `raftcluster quarantine settings when_full=evict`, which lets the cluster delete the oldest messages to make
+            room. If the text says that the disk is nearly full, free space there.
+            """,
+        ends="when the quarantine has room again",
+    ),
+    AlarmKind(
+        "quarantine-loop",
+        meaning="""
+            A message that you released came back, and is held again. Postfix ran its filters on the port to which the
+            node hands released mail.
+            """,
+        remedy="""
+            Turn off the filters on that port, as the [setup of the quarantine](../mail/quarantine.md) shows. Then
+            release the message again, with the id that the text names.
+            """,
+        ends="with the next release on that host",
+    ),
+    AlarmKind(
+        "quarantine-copies",
+        needs_all_members=True,
+        repair="get the missing copies as the cause says, if a host still has them",
+        meaning="""
+            Some held messages do not have all their [copies](../mail/quarantine.md#copies). The text says how many
+            messages are in which of these states:
+            """,
+        remedy="""
+            * **Left to fetch:** this host is still fetching them. Do not empty or replace any host yet. If the number
+              does not fall, follow `raftcluster status`: a member may be down, or [new connections to it may
+              fail](#link-down).
+            * **On no linked member:** no member that this host reaches has them. Start the members that are down.
+            * **On no member:** start the host that received them with `--quarantine`, or discard them. Otherwise the
+              alarm lasts until they expire.
+            * **Damaged on this host:** no member that this host reaches has an intact copy. Run `raftcluster verify`.
+            * **On this host only:** for 30 s, this host has had the only copy. Keep its disk, and run another member
+              with `--quarantine`.
+            """,
+        ends="when all held messages have their copies",
+    ),
+    AlarmKind(
+        "quarantine-former",
+        meaning="""
+            After a `restore` or `recover`, a host has found held mail of which the cluster has no record. The node has
+            [moved that mail](../mail/quarantine.md#the-folder) to the folder `quarantine-former/` in its data
+            directory. The cluster cannot release it. Postfix may have sent some of it again, so look for a message in
+            the quarantine first.
+            """,
+        remedy="""
+            To deliver a message, remove the spam header that sends it to the quarantine, and run
+            `sendmail -i RECIPIENT < FILE`. Then delete the files.
+            """,
+        ends="when the folder is empty",
+    ),
+)
+
+_YOUR_OWN_PROGRAM: Final = (
+    AlarmKind(
+        "machine",
+        is_shared=True,
+        meaning="""
+            Within the last minute, one of your [state machines](state-machines.md#failures) has failed, or has taken
+            0.5 s or more for one log entry or one query.
+            """,
+        remedy="Fix the state machine that the text names.",
+        ends="a minute after the last such fault",
+    ),
+    AlarmKind(
+        "extension",
+        meaning="""
+            A hook of one of your [extensions](hooks.md#hooks-that-report) raises an exception, takes more than a
+            second, or returns a wrong value.
+            """,
+        remedy="Fix the hook that the text names. The node's log has the details.",
+        ends="when the hook works again",
+    ),
+    AlarmKind(
+        "workers-refused",
+        meaning="""
+            Within the last minute, the node has refused a worker's connection, because it has no more [open
+            files](limits.md#open-files) to spare. The calls of that worker fail, and its checks follow the setting
+            `on_unavailable`. The node itself and the other workers go on.
+            """,
+        remedy="""
+            Raise the hard limit on open files of the node's process, with `LimitNOFILE=` in its systemd unit or with
+            `ulimit -n`, and restart it. Or run fewer workers, or fewer threads in each.
+            """,
+        ends="a minute after the last refusal",
+    ),
+    AlarmKind(
+        "features",
+        meaning="""
+            The cluster was restored from a backup whose data needs certain features, and your program has not said that
+            it supports them.
+            """,
+        remedy="""
+            Name the features that your program supports with `features=[...]`, or name the program with `--app`.
+            """,
+        ends="when the node is restarted without that fault",
+    ),
+    AlarmKind(
+        "incompatible",
+        meaning="This node runs a program whose product name differs from that of the cluster.",
+        remedy="""
+            Start the right program on that host. If you have renamed your product, run the
+            `raftcluster members rename-product` command that the text shows.
+            """,
+        ends="when the two names agree",
+    ),
+    AlarmKind(
+        "engine",
+        meaning="""
+            The node was opened with `allow_other_engine`, and runs with a version of pysyncobj that raftcluster was not
+            tested with.
+            """,
+        remedy="Install one of the versions that the text names, and restart the node.",
+        ends="when the node is restarted without that fault",
+    ),
+    AlarmKind(
+        "interpreter",
+        meaning="""
+            The node cannot start the Python process that signs certificates. As long as this node is the leader, the
+            certificates are not renewed, and they will expire.
+            """,
+        remedy="Name a working Python with `raftcluster.set_interpreter`, and restart the program.",
+        ends="when the node is restarted without that fault",
+    ),
+)
+
+TOPICS: Final = {
+    "Members and quorum": _MEMBERS_AND_QUORUM,
+    "Network": _NETWORK,
+    "Disks and data": _DISKS_AND_DATA,
+    "Certificates and clocks": _CERTIFICATES_AND_CLOCKS,
+    "Forming and settings": _FORMING_AND_SETTINGS,
+    "Greylisting and Postfix": _GREYLISTING_AND_POSTFIX,
+    "Shared tables": _SHARED_TABLES,
+    "Quarantine": _QUARANTINE,
+    "Your own program": _YOUR_OWN_PROGRAM,
+}
+"""Maps each heading of the reference page to its alarms."""
+KINDS: Final = {kind.code: kind for kinds in TOPICS.values() for kind in kinds}
+"""Maps each code to its row."""
+
+
+def kind_of(code: str) -> AlarmKind:
+    """Return the row of a code. That of an extension, of an error or of a later release is a plain warning."""
+    return KINDS.get(code) or AlarmKind(code, meaning="", remedy="", ends="")

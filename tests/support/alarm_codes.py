@@ -1,0 +1,40 @@
+"""Fails each test in which the library raises an alarm whose code is not in the catalogue."""
+
+import pytest
+
+from raftcluster.membership.reconciler import Reconciler
+from raftcluster.node import hook_answers
+from raftcluster.node.alarms.catalogue import KINDS
+from raftcluster.node.node import CoreNode
+
+
+def noting(function, codes):
+    """Return a function that does the same, and adds the keys of each result to `codes`."""
+
+    def call(*arguments):
+        troubles = function(*arguments)
+        codes.update(troubles)
+        return troubles
+
+    return call
+
+
+@pytest.fixture(scope="session")
+def reported_codes():
+    """Yield the codes that the parts of nodes report, and those of errors and of extensions, which need no row."""
+    reported = set()
+    free = set()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(CoreNode, "_troubles", noting(CoreNode._troubles, reported))
+        patch.setattr(Reconciler, "troubles", noting(Reconciler.troubles, free))
+        patch.setattr(hook_answers, "alarms", noting(hook_answers.alarms, free))
+        yield reported, free
+
+
+@pytest.fixture(autouse=True)
+def alarms_are_in_the_catalogue(reported_codes):
+    reported, free = reported_codes
+    yield
+    unknown = reported - free - set(KINDS)
+    reported.clear()
+    assert not unknown, "add these codes to raftcluster/node/alarms/catalogue.py"
