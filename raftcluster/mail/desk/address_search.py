@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from raftcluster.mail.address_matching import fold, forms_of, words_of
+from raftcluster.mail.address_matching import fold, forms_of, original_of, words_of
 from raftcluster.mail.greylist.envelope.idn import spellings_of
 from raftcluster.mail.greylist.machine.record import FRESH
-from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes, triplet_of
+from raftcluster.mail.greylist.machine.rules import Triplet, normal_sender, to_bytes, triplet_of
 from raftcluster.mail.greylist.machine.selection import Selection
 
 _SAMPLE_BYTES: Final = 16_384
@@ -41,9 +41,13 @@ class AddressSearch(Selection):
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         triplet = triplet_of(packed)
-        return triplet is not None and self.is_among(triplet.sender, triplet.recipient)
+        return triplet is not None and self._is_among(triplet.sender, triplet.recipient)
 
-    def is_among(self, *addresses: bytes) -> bool:
+    def is_logged_match(self, sender: str, triplet: Triplet) -> bool:
+        """Say whether a logged mail matches. Its triplet may have lost a part of a `sender` that was rewritten."""
+        return self._is_among(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
+
+    def _is_among(self, *addresses: bytes) -> bool:
         """Say whether each word is in one of these addresses."""
         forms = "\n".join(fold(form) for address in addresses for form in forms_of(_text(address)))
         return all(word.is_in(forms) for word in self._words)

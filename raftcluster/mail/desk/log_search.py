@@ -91,6 +91,4 @@ def _matching_key(search: AddressSearch, settings: Settings, entry: MailLogEntry
     """Return the key of the record for the mail in this entry, if the search selects that mail."""
     if entry.category != GREYLISTING or (triplet := logged_triplet(entry, settings)) is None:
         return None
-    packed = triplet.pack()
-    key = key_of(packed)
-    return key if search.matches(key, packed) else None
+    return key_of(triplet.pack()) if search.is_logged_match(entry.sender, triplet) else None

@@ -36,7 +36,8 @@ def finders(typed, sender):
     entry = {"client": "192.0.2.7", "sender": sender, "recipient": RECIPIENT}
     (batch,) = select_logs([{"entries": [("mx1", entry)]}], sender=typed)
     search = AddressSearch(typed)
-    packed = Triplet(b"192.0.2.0/24", normal_sender(sender), RECIPIENT.encode()).pack()
+    triplet = Triplet(b"192.0.2.0/24", normal_sender(sender), RECIPIENT.encode())
+    packed = triplet.pack()
     rows = [(b"key", Record(0, 0, 0, False, ((b"node", 1, 0),), packed).pack())]
     line = json.dumps(entry, separators=(",", ":")).encode() + b"\n"
     return {
@@ -44,7 +45,7 @@ def finders(typed, sender):
         "quarantine": is_held_mail_found(typed, sender, by_words=False),
         "held mail at the desk": is_held_mail_found(typed, sender, by_words=True),
         "records at the desk": bool(search.candidates(rows)) and search.matches(b"key", packed),
-        "history at the desk": any(search.candidate_lines(line)) and search.is_among(sender.encode()),
+        "history at the desk": any(search.candidate_lines(line)) and search.is_logged_match(sender, triplet),
     }
 
 
