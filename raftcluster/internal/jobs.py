@@ -6,7 +6,6 @@ end and when its steps advance, so the alarm needs no known cause. A job that ha
 
 from __future__ import annotations
 
-import math
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,8 +19,8 @@ FAILING_SECONDS: Final = 5.0
 """A job has this long to succeed again, because one short fault can end several attempts at once."""
 HANG_SECONDS: Final = 30.0
 """A step hangs when it has not advanced for this long."""
-CHECK_ALARM_SECONDS: Final = 60.0
-"""The alarm about failed checks ends this long after the last one, so that a load balancer tries the node again."""
+FAILURE_ALARM_SECONDS: Final = 60.0
+"""The alarm about failures ends this long after the last one, so that a load balancer tries the node again."""
 
 
 class Jobs:
@@ -70,7 +69,7 @@ class Job:
         code: str = "background",
         remedy: str = "",
         patience: float = 0.0,
-        lifetime: float = math.inf,
+        lifetime: float = FAILURE_ALARM_SECONDS,
     ) -> None:
         """Add a job to `jobs`.
 
@@ -80,7 +79,8 @@ class Job:
             code: The code of the alarm.
             remedy: What to do, unless the alarm with that code has a remedy already.
             patience: No alarm comes sooner than after this many seconds, for a job that is slow by nature.
-            lifetime: The alarm about failures ends this many seconds after the last one, even without a success.
+            lifetime: The alarm about failures ends this many seconds after the last one, even without a success. Only
+                a job that tries again by itself may have a longer one, since the alarm may keep all traffic away.
         """
         self.effect = effect
         self.code = code

@@ -58,7 +58,7 @@ from raftcluster.errors import (
 )
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.supervision import Supervision
 from raftcluster.internal.thread_pool import ThreadPool
@@ -160,9 +160,7 @@ class CallServer:
         self._refused: deque[ClientConnection] = deque()
         # A host that waits for its cluster has a server, but no node yet.
         self._supervision: Supervision = getattr(node, "supervision", Supervision())
-        self._job = Job(
-            self._supervision.jobs, f"calls on the {name} socket are not answered", lifetime=CHECK_ALARM_SECONDS
-        )
+        self._job = Job(self._supervision.jobs, f"calls on the {name} socket are not answered")
         self._cache = ConfigCache(getattr(node, "_change_count", None))
         self._facts_thread = ThreadPool(1, f"{self._name}-facts")
         self._threads = ThreadPool(2 * self.threads, self._name)

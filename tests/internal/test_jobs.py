@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import StorageFailed
-from raftcluster.internal.jobs import FAILING_SECONDS, FAILURES, HANG_SECONDS, Job, Jobs
+from raftcluster.internal.jobs import FAILING_SECONDS, FAILURE_ALARM_SECONDS, FAILURES, HANG_SECONDS, Job, Jobs
 
 
 @given(st.lists(st.sampled_from(["failure", "failure", "success", 1.0, 4.0, 1000.0])))
@@ -27,7 +27,7 @@ def test_only_a_series_of_failures_that_lasts_is_a_trouble(history: list[str | f
             jobs.advance(float(event), has_outage=False)
             ages_of_failures = [age + float(event) for age in ages_of_failures]
         keeps_failing = len(ages_of_failures) >= FAILURES and ages_of_failures[0] >= FAILING_SECONDS
-        assert bool(jobs.troubles()) == keeps_failing
+        assert bool(jobs.troubles()) == (keeps_failing and ages_of_failures[-1] < FAILURE_ALARM_SECONDS)
 
 
 @given(st.lists(st.integers(0, 2 * int(HANG_SECONDS))))

@@ -380,6 +380,15 @@ def test_a_condition_that_lasts_is_one_alarm_on_all_nodes(fault, title, words):
         assert world.run(10) == [f"-{each}" for each in expected]
 
 
+@pytest.mark.parametrize(("full", "has_outage"), [("b", False), ("bc", True)])
+def test_full_disks_of_a_majority_excuse_the_jobs_of_the_other_members(full, has_outage):
+    world = World()
+    world.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
+    world.run(4)
+    sample = NodeSample("mx1", NAMES, list(NAMES), "a", {"b": 0.001, "c": 0.001})
+    assert world.trackers["a"].has_outage(sample) is has_outage
+
+
 def test_a_member_on_another_continent_is_no_alarm():
     world = World()
     world.faults["b"] = {"links": {"a": 0.001, "c": 0.35}, "lines": {"c": 0.33}}

@@ -37,7 +37,7 @@ from typing import Final
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import spell_address, to_address, with_brackets
-from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.supervision import SupervisedPart, Supervision
 from raftcluster.mail.greylist.api import Greylist
@@ -134,7 +134,7 @@ class PolicyServer:
         self._problems = QuietLog(log)
         self._jobs = Supervision.current().jobs
         self._file: SocketFile | None = None
-        self._job = Job(self._jobs, "checks of Postfix are not decided", lifetime=CHECK_ALARM_SECONDS)
+        self._job = Job(self._jobs, "checks of Postfix are not decided")
         self._has_seen_rcpt = False
         self._other_state = ""
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""

@@ -148,6 +148,10 @@ class _Connection(LMTP):
     async def smtp_RCPT(self, arg: str | None) -> None:  # noqa: N802
         await self.push(self._answer(self._rcpt, "TO", arg, "5.1.3"))
 
+    async def smtp_VRFY(self, arg: str | None) -> None:  # noqa: N802
+        """Answer without a look at the address. aiosmtpd's parser raises errors that would count as the node's own."""
+        await self.push("252 2.0.0 the address is not verified")
+
     async def smtp_DATA(self, arg: str | None) -> None:  # noqa: N802
         assert self.envelope is not None
         if not self.envelope.rcpt_tos:

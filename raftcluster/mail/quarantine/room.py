@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from raftcluster.internal.background import Background
@@ -72,6 +72,7 @@ class StoreRoom(Background):
         self._refusal = ""
         """The reason why the store has refused the last new message."""
         self._refused_at_size = 0
+        self._refused_bytes = 0
 
     @contextmanager
     def reserved(self, needed: int, deadline: float) -> Iterator[None]:
@@ -84,12 +85,13 @@ class StoreRoom(Background):
             if needed > self._store.limit:
                 error.remedy = "raise --quarantine-size, which is less than this one message"
             self._refused_at_size = self._store.size
+            self._refused_bytes = needed
             self._refusal = f"marked mail waits in Postfix's queue: {error}"
             raise
         self._refusal = ""
 
     def refusal(self) -> str:
-        """Return the alarm about refused mail. It is empty again once the store has taken a message, or has shrunk."""
+        """Return the alarm about refused mail. It is empty again once the store has room for that, or has shrunk."""
         if self._store.size < self._refused_at_size:
             self._refusal = ""
         return self._refusal
@@ -160,6 +162,10 @@ class StoreRoom(Background):
                 return
 
     def _step(self) -> float:
+        if self._refusal:
+            with suppress(QuarantineFull, OSError):
+                self._store.check_room(self._refused_bytes)
+                self._refusal = ""
         self.make_room(0, EVICTION_SECONDS)
         self.apply_retention()
         return EVICTION_SECONDS

@@ -97,19 +97,22 @@ class MessageStore:
         """Open a message for reading. Raises `OSError`, and `Rejected` for what is no id."""
         return open_file(self._path(ident))
 
+    def check_room(self, growth: int) -> None:
+        """Raise `QuarantineFull` unless the store and its disk take this many more bytes. May raise `OSError`."""
+        if growth > 0 and self.size + growth > self.limit:
+            text = f"the quarantine has no room for {growth} bytes: {self.size} of {self.limit} are used"
+            raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
+        free = shutil.disk_usage(self.folder).free
+        if free - growth < QUARANTINE_RESERVE_BYTES:
+            text = f"the quarantine leaves the disk's last {free} bytes to the node"
+            raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
+
     def put(self, ident: str, message: bytes | bytearray) -> None:
         """Write a message durably. Raises `QuarantineFull` and the errors of the storage."""
         path = self._path(ident)
         self._read_all()
         with self._writing, refusals(path):
-            growth = len(message) - (self._files.get(ident) or 0)
-            if growth > 0 and self.size + growth > self.limit:
-                text = f"the quarantine has no room for {growth} bytes: {self.size} of {self.limit} are used"
-                raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
-            free = shutil.disk_usage(self.folder).free
-            if free - growth < QUARANTINE_RESERVE_BYTES:
-                text = f"the quarantine leaves the disk's last {free} bytes to the node"
-                raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
+            self.check_room(len(message) - (self._files.get(ident) or 0))
             replace_file(path, message)
             self._note(ident, len(message))
 

@@ -389,7 +389,7 @@ _DISKS_AND_DATA: Final = (
             Some work of the node is not done. The text names the job or the thread, and the node's log has the errors.
 
             * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
-              row, and has not succeeded within 5 s. The alarm ends with its next success; for checks also a minute
+              row, and has not succeeded within 5 s. The alarm ends with its next success, or else a minute
               after the last failure.
             * **A socket is gone.** The file of the control, group, worker or policy socket was deleted or replaced, and
               the node has been unable to make it again for 5 s. It creates no folder, and takes no path at which
@@ -733,7 +733,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
             Check that the disk of that host works and has free space, and that the node may write to the folder
             `maillog/` in its data directory. If the alarm stays, restart the node.
             """,
-        ends="when the node can write its mail log again",
+        ends="when the node has written its mail log again; after a failed disk, only with a restart",
     ),
     AlarmKind(
         "maillog-export",

@@ -29,7 +29,6 @@ from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.first_cause import first_step
-from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.node.alarms.observers import split_observers
@@ -187,9 +186,8 @@ class AlarmMonitor(Background):
         self._send_reports(now, sample)
         self._record_changes(before, tracker.shown)
         self._begin_jobs(now, sample)
-        has_outage = sample.state_age > BEHIND_SECONDS or "storage" in sample.troubles or self._host.id in tracker.full
         # A longer gap between two steps means that the process has stood still, which is no fault of a job.
-        self._node_jobs.advance(min(now - self._stepped_at, 2 * STEP_SECONDS), has_outage=has_outage)
+        self._node_jobs.advance(min(now - self._stepped_at, 2 * STEP_SECONDS), has_outage=tracker.has_outage(sample))
         self._stepped_at = now
 
     def _record_changes(self, before: Mapping[Key, ClusterAlarm], after: Mapping[Key, ClusterAlarm]) -> None:

@@ -112,6 +112,13 @@ class AlarmTracker:
         self._derived = Debouncer()
         """Delays the alarms that every node derives for itself: members that are down, and a lost quorum."""
 
+    def has_outage(self, sample: NodeSample) -> bool:
+        """Return True if this node can make no changes, which explains why its jobs fail."""
+        if sample.state_age > BEHIND_SECONDS or "storage" in sample.troubles or self._me in self.full:
+            return True
+        # A voter with a full disk still answers heartbeats, so the state stays fresh although nothing is committed.
+        return bool(self.full) and conditions.spare_voters(sample, {*self.full, *sample.unlinked - self.reached}) < 0
+
     def receive(self, now: float, message: Mapping[str, Any]) -> None:
         """Take a peer's message, which has arrived at `now` and has passed `messages.check`."""
         for member, *_ in message["reports"][:1]:  # The first report is the sender's own.

@@ -303,3 +303,32 @@ def test_pipelined_commands_are_answered_in_their_order(receiver: Receiver) -> N
     client.send(b"second\r\n" + END + b"QUIT\r\n")
     assert [client.getreply()[0] for _ in range(3)] == [250, 250, 221]
     assert receiver.held == [b"first\r\n", b"second\r\n"]
+
+
+def test_no_command_of_a_client_counts_as_a_failure_of_the_node(receiver: Receiver) -> None:
+    chance = random.Random(SEED)
+    verbs = b"VRFY,EXPN,HELP,NOOP,RSET,AUTH,STARTTLS,LHLO,HELO,MAIL FROM:,RCPT TO:,BDAT,\xff".split(b",")
+    pieces = [
+        b"a@",
+        b"<",
+        b">",
+        b"<a@b>",
+        b'"',
+        b"\\",
+        b" ",
+        b"\xff",
+        b"\0",
+        b"(",
+        b":",
+        b" SIZE=x",
+        b" ORCPT=+",
+        b"@[",
+    ]
+    for _ in range(100):
+        with closing(receiver.connect()) as client:
+            assert client.mail("a@example.net")[0] == 250
+            for _ in range(4):
+                line = chance.choice(verbs) + b" " + b"".join(chance.choices(pieces, k=chance.randrange(4)))
+                client.send(line + b"\r\n")
+                client.getreply()
+                assert receiver._server._job.failures == 0, line

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.jobs import CHECK_ALARM_SECONDS, Job
+from raftcluster.internal.jobs import Job
 from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
@@ -36,7 +36,7 @@ class Answering:
 
     def __init__(self, write_log: WriteLog) -> None:
         self._write_log = write_log
-        self._logging = Job(Supervision.current().jobs, "verdicts are not logged", lifetime=CHECK_ALARM_SECONDS)
+        self._logging = Job(Supervision.current().jobs, "verdicts are not logged")
 
     def answer_list(
         self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
