@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from contextlib import suppress
 from dataclasses import asdict
@@ -115,7 +116,7 @@ def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, rea
     )
     output.result(
         {"node_id": made.node_id, "name": made.name, "file": str(file)},
-        f"on a member run: raftcluster certs export --request {file} DIR",
+        "on a member run: " + shlex.join(["raftcluster", "certs", "export", "--request", str(file), "DIR"]),
     )
 
 
@@ -134,7 +135,7 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
     raftcluster.write_bundle(folder, bundle)
     output.result(
         {"folder": str(folder), "generation": bundle["generation"]},
-        f"on the new host run: raftcluster certs import {folder}",
+        "on the new host run: " + shlex.join(["raftcluster", "certs", "import", str(folder)]),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
 import click
@@ -48,7 +49,7 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
 
 
 def _show_invitation(invited: IssuedInvitationDict) -> None:
-    command = f"raftcluster join {output.address(invited)} --node {invited['name']}"
+    command = shlex.join(["raftcluster", "join", output.address(invited), "--node", invited["name"]])
     if invited.get("needs_app"):
         command += " --app MODULE:NAME"
     click.echo(f"On {invited['name']} run:  {command}", err=True)

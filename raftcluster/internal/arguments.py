@@ -15,6 +15,7 @@ from raftcluster.errors import Rejected
 
 _HOST_AND_PORT: Final = re.compile(r"(.*\]|[^:]*):0*([0-9]{1,5})")
 _HOST: Final = re.compile(r"[^\s\[\]]+")
+_SHELL_SIGN: Final = re.compile(r"[;&|$`<>()]")
 _SCHEME: Final = re.compile(r"^(inet:|[a-z]+://)")
 _LAST_PORT: Final = 65_535
 _SWITCHES: Final = {
@@ -57,12 +58,14 @@ def to_address(given: object, name: str, default_port: int | None = None) -> tup
     if isinstance(given, str) and (found := split_address(given)):
         pair = found.host, default_port if found.port is None else found.port
     match pair:
+        case [str(host), int(), *_] if sign := _SHELL_SIGN.search(host):
+            remedy = f"give a host name or an IP address, without {sign[0]}"
         case [str(host), int(port), *_] if 0 <= port <= _LAST_PORT:  # The address of an IPv6 socket has four parts.
             return host, port
-    if isinstance(given, str):
-        remedy = f"write {spell_address(given)}"
-    else:
-        remedy = 'give ("192.0.2.1", 9777), "192.0.2.1:9777" or "[2001:db8::1]:9777"'
+        case _ if isinstance(given, str):
+            remedy = f"write {spell_address(given)}"
+        case _:
+            remedy = 'give ("192.0.2.1", 9777), "192.0.2.1:9777" or "[2001:db8::1]:9777"'
     error = invalid(name, given, remedy)
     error.code = "bad-address"
     raise error

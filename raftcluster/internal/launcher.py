@@ -61,7 +61,7 @@ class Launcher:
         elif app == SOME_APP:  # The node has classes of a program, which may have opened it itself.
             start = ""
         else:
-            start = f"raftcluster -C {shlex.quote(path)} serve{_app_option(app)}"
+            start = shlex.join(["raftcluster", "-C", path, "serve", *_app_option(app)])
         return cls(me, path, has_service=False, own_start=start, app=app)
 
     def start(self, host: str) -> HostCommand:
@@ -82,24 +82,24 @@ class Launcher:
         """Return the command that restarts the node of a host, even if it hangs."""
         return self._control(host, "restart")
 
-    def run(self, host: str, arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
+    def run(self, host: str, *arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
         """Return the command `raftcluster` with these arguments."""
-        usual = f"raftcluster {arguments}"
+        usual = shlex.join(["raftcluster", *arguments])
         line = usual
         if self.directory != DIRECTORY:
             if host == self.me:
-                line = f"raftcluster -C {shlex.quote(self.directory)} {arguments}"
+                line = shlex.join(["raftcluster", "-C", self.directory, *arguments])
             else:  # Only this host's directory is known.
                 text = "; ".join(filter(None, [f"name the data directory of {host} with -C", text]))
         return HostCommand(host, action, text, line, usual)
 
-    def run_offline(self, host: str, arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
+    def run_offline(self, host: str, *arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
         """Return a command that opens the data directory itself, and so needs the program's own classes."""
-        return self.run(host, arguments + _app_option(self.app), action, text)
+        return self.run(host, *arguments, *_app_option(self.app), action=action, text=text)
 
-    def while_stopped(self, host: str, arguments: str) -> list[HostCommand]:
+    def while_stopped(self, host: str, *arguments: str) -> list[HostCommand]:
         """Return the commands that stop a node, run `raftcluster` with these arguments, and start the node again."""
-        return [self.stop(host), self.run_offline(host, arguments), self.start(host)]
+        return [self.stop(host), self.run_offline(host, *arguments), self.start(host)]
 
     def how_to(self, action: StepAction) -> str:
         """Return the words that ask for a "start" or "restart" of this host's node, for the end of a message."""
@@ -138,8 +138,8 @@ def is_installed_for(directory: str | os.PathLike[str]) -> bool:
     return _is_same(own, os.fspath(directory))
 
 
-def _app_option(app: str) -> str:
-    return f" --app {shlex.quote(app)}" if app else ""
+def _app_option(app: str) -> list[str]:
+    return ["--app", app] if app else []
 
 
 def _has_service(directory: str) -> bool:

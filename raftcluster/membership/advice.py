@@ -415,7 +415,9 @@ def _replace(situation: Situation, name: str) -> Step:
     standing = situation.standings[name]
     if standing is MemberStanding.GONE:
         loss = Loss([name], f"the held mail of which {name} had the only copy") if situation.has_mail else None
-        return _step(situation, name, member, [Alternative([launcher.run(member, f"members remove {name}")], (), loss)])
+        return _step(
+            situation, name, member, [Alternative([launcher.run(member, "members", "remove", name)], (), loss)]
+        )
 
     is_me = name == situation.me
     if standing is MemberStanding.EMPTY:
@@ -496,7 +498,7 @@ def _ask_a_member(situation: Situation) -> Step:
         return _step(situation, me, me, [Alternative([rejoin]), restore_backup(me, Condition("no-member"))])
     member = members[0]
     if situation.standings[me] is MemberStanding.MOVED:
-        move = launcher.run(member, f"members move {me} {situation.addresses[me]}")
+        move = launcher.run(member, "members", "move", me, situation.addresses[me])
         return _step(situation, me, member, [Alternative([move])])
     if situation.standings[member] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
         if_gone = _ask_a_member(situation.supposing(member, MemberStanding.GONE))
@@ -529,15 +531,17 @@ def _rejoin_with_token(situation: Situation, name: str, member: str, *, is_membe
 def _admit(situation: Situation, name: str, member: str, *, is_member: bool) -> list[HostCommand]:
     """Return the commands that let the stopped host `name` rejoin through `member`, and start it."""
     launcher = situation.launcher
-    invite = f"members replace {name} {name}" if is_member else f"invite {name}"
+    invite = ["members", "replace", name, name] if is_member else ["invite", name]
     if name in situation.observers and not is_member:
-        invite += " --observer"
+        invite += ["--observer"]
     source = host_of(situation.addresses.get(name, ""))
     if is_address(source):
-        invite += f" --address {source}"
-    rejoin = f"rejoin --invited {situation.addresses.get(member, 'ADDRESS')}"
+        invite += ["--address", source]
+    rejoin = ["rejoin", "--invited", situation.addresses.get(member, "ADDRESS")]
     return [
-        launcher.run(member, invite),
-        launcher.run_offline(name, rejoin, "enter-token", "enter the token that the previous command has printed"),
+        launcher.run(member, *invite),
+        launcher.run_offline(
+            name, *rejoin, action="enter-token", text="enter the token that the previous command has printed"
+        ),
         launcher.start(name),
     ]

@@ -20,6 +20,7 @@ import inspect
 import logging
 import os
 import pwd
+import shlex
 import threading
 import time
 from collections import Counter, deque
@@ -554,7 +555,9 @@ class CallServer:
         except PermissionError as error:
             user = _user_name(os.geteuid())
             text = f"cannot give {self.path} to the group {self._group}: {user} is not in it"
-            raise MissingPrivilege(text, subject=self.path, remedy=f"usermod -aG {self._group} {user}") from error
+            raise MissingPrivilege(
+                text, subject=self.path, remedy=shlex.join(["usermod", "-aG", str(self._group), str(user)])
+            ) from error
         os.chmod(path, 0o600 if group is None else 0o660)
 
     async def _keep_listening(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import textwrap
 from collections.abc import Iterator
 from dataclasses import replace
@@ -545,3 +546,11 @@ def test_held_mail_is_discarded_only_by_an_alternative_that_names_the_loss() -> 
     assert harmless["loss"] is None
     assert discard == alternative_if(step, "no-copy mx1")
     assert "even if a host that has them returns" in discard["loss"]["text"]
+
+
+@pytest.mark.parametrize("address", ["[2001:db8::1]:9777", "mx;true:9777", "$(id):9777"])
+def test_a_shell_passes_an_advised_argument_on_as_it_is(address):
+    line = Launcher("mx1", "/srv/my node").run("mx1", "rejoin", "--invited", address).line
+    script = f'shopt -s failglob; printf "%s\\n" {line}'
+    words = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True).stdout.splitlines()
+    assert words == ["raftcluster", "-C", "/srv/my node", "rejoin", "--invited", address]

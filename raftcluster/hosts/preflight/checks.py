@@ -8,6 +8,7 @@ port tests find them.
 from __future__ import annotations
 
 import platform
+import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -233,7 +234,8 @@ def _realm(host: CheckedHost, facts: HostFacts, checked: Checked) -> Finding:
 def _installed(facts: HostFacts, directory: str) -> Finding:
     if facts.node is not None:
         text = f"a node of the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
-        return _failed(text, f"raftcluster -C {directory} destroy, if that cluster may go")
+        destroy = shlex.join(["raftcluster", "-C", str(directory), "destroy"])
+        return _failed(text, f"{destroy}, if that cluster may go")
     if facts.directory == "yes":
         return _failed(f"{directory} is begun, but holds no node", f"mv {directory} {directory}.old")
     if facts.directory == "unknown":

@@ -26,6 +26,7 @@ KNOWN_HOSTS_BYTES: Final = 16 * MIB
 
 
 PORT: Final = 22
+OTHER_FILE_REMEDY: Final = "name a file for the hosts' keys with --known-hosts"
 KNOWN_HOSTS: Final = Path("~/.ssh/known_hosts")
 SCAN_SECONDS: Final = 5
 KINDS: Final = "ed25519,ecdsa,rsa"
@@ -97,7 +98,9 @@ def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
             opened.flush()
             os.fsync(opened.fileno())
     except OSError as error:
-        raise Refusal(f"{file} cannot be written: {error.strerror}", subject=str(file)) from error
+        raise Refusal(
+            f"{file} cannot be written: {error.strerror}", subject=str(file), remedy=OTHER_FILE_REMEDY
+        ) from error
 
 
 def host_names(files: Iterable[Path]) -> list[str]:

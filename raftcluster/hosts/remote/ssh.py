@@ -21,7 +21,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.hosts.remote.envelope import OPENER, CommandEnvelope
-from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, PORT, HostKey, known_as, parse_keys, scan
+from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, OTHER_FILE_REMEDY, PORT, HostKey, known_as, parse_keys, scan
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run
 
 CONNECT_SECONDS: Final = 10
@@ -210,27 +210,32 @@ class Ssh:
         """Return a command that mends the failure or shows more about it."""
         login = self.login
         route = self.route()
-        file = route.known_hosts
-        options = f" -p {route.port}" if route.port != PORT else ""
+        file = str(route.known_hosts.expanduser())
+        options = ["-p", str(route.port)] if route.port != PORT else []
         destination = f"{login.user}@{self.host}" if login.user else self.host
         match failure:
             case Failure.UNRESOLVED:
-                return f"getent hosts {route.host}; give its address instead, or enter it in DNS or /etc/hosts"
+                look_up = shlex.join(["getent", "hosts", route.host])
+                return f"{look_up}; give its address instead, or enter it in DNS or /etc/hosts"
+            case Failure.KEY_UNKNOWN if file == os.devnull:
+                return f"ssh keeps this host's keys in {file}: {OTHER_FILE_REMEDY}"
             case Failure.KEY_UNKNOWN if route.key_alias or route.has_proxy:
-                asking = f"-o StrictHostKeyChecking=ask -o UserKnownHostsFile={file}"
-                return f"ssh{options} {asking} {destination} true, and say yes if the fingerprint is the host's"
+                asking = ["-o", "StrictHostKeyChecking=ask", "-o", f"UserKnownHostsFile={shlex.quote(file)}"]
+                log_in = shlex.join(["ssh", *options, *asking, destination, "true"])
+                return f"{log_in}, and say yes if the fingerprint is the host's"
             case Failure.KEY_UNKNOWN:
-                return f"ssh-keyscan{options} -t ed25519 {route.host} >> {file}, once its fingerprint is the host's"
+                fetch = shlex.join(["ssh-keyscan", *options, "-t", "ed25519", route.host])
+                return f"{fetch} >> {shlex.quote(file)}, once its fingerprint is the host's"
             case Failure.KEY_CHANGED:
-                name = shlex.quote(route.key_name)
-                return f"ssh-keygen -f {file} -R {name}, once it is clear why its key has changed"
+                forget = shlex.join(["ssh-keygen", "-f", file, "-R", route.key_name])
+                return f"{forget}, once it is clear why its key has changed"
             case Failure.ACCOUNT:
-                key = f" -i {login.identity}.pub" if login.identity is not None else ""
-                return f"ssh-copy-id{key}{options} {destination}"
+                key = ["-i", f"{login.identity}.pub"] if login.identity is not None else []
+                return shlex.join(["ssh-copy-id", *key, *options, destination])
             case Failure.UNREACHABLE:
                 return f"on {self.host}: systemctl enable --now ssh; let TCP port {route.port} through its firewall"
             case Failure.OTHER:
-                return f"ssh -v{options} {destination} true"
+                return shlex.join(["ssh", "-v", *options, destination, "true"])
 
     def _command_line_with(self, *options: str) -> list[str]:
         """Return the `command_line` with further options. They come first, because ssh takes the first value."""

@@ -65,7 +65,7 @@ def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[
     """Return what ends an alarm on one of the hosts that have it."""
     kind = kind_of(alarm.code)
     if kind.command:
-        return [situation.launcher.run(host, kind.command)]
+        return [situation.launcher.run(host, *kind.command.split())]
     repair = HostCommand(host, "repair", kind.repair or alarm.remedy or "do what the cause asks for")
     return [repair, situation.launcher.restart(host)] if kind.needs_restart else [repair]
 
