@@ -30,12 +30,25 @@ def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup:
     """
     known = {candidate.name, *candidate.aliases, *candidate.addresses}
     own = [word for word in typed if (canonical(word) if is_address(word) else word.lower()) in known]
-    for name in dict.fromkeys([candidate.target, *own]):
+    names = list(dict.fromkeys([candidate.target, *own]))
+    with_credentials = _with_own_credentials(candidate, names, login) if len(names) > 1 else []
+    is_typed_first = bool(with_credentials) and candidate.target not in with_credentials
+    for name in with_credentials if is_typed_first else names:
         named = replace(candidate, ssh_name=name)
         route = ssh_to(named, login).route()
-        if not route.is_plain(name, login):
+        if is_typed_first or not route.is_plain(name, login):
             return _with_addresses(named, route, lookup), route.port
     return candidate, login.port or PORT
+
+
+def _with_own_credentials(candidate: Candidate, names: Sequence[str], login: Login) -> list[str]:
+    """Return those of a host's names for which ssh_config has another user or key than for any host."""
+
+    def credentials(name: str) -> list[tuple[str, str]]:
+        return ssh_to(replace(candidate, ssh_name=name), login).credentials()
+
+    usual = credentials("any-host.invalid")
+    return [name for name in names if credentials(name) != usual]
 
 
 def _with_addresses(candidate: Candidate, route: SshRoute, lookup: NameLookup) -> Candidate:

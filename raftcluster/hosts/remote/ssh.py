@@ -66,6 +66,7 @@ _FETCHING_A_KEY: Final = (
     "ControlPath=none",
 )
 """With these options, ssh writes a host's key to its known_hosts file, and does not try to log in."""
+_CREDENTIALS: Final = ("user", "identityfile", "certificatefile", "identityagent", "pkcs11provider")
 
 
 class SshFailed(Unavailable):
@@ -177,10 +178,7 @@ class Ssh:
 
     def route(self) -> SshRoute:
         """Ask `ssh -G` how it would reach the host. If it cannot say, a login fails and gives the reason."""
-        settings = {}
-        with suppress(RaftclusterError):
-            printed = run(self._command_line_with("-G"), "", SECONDS, self._environment()).out
-            settings = {name: value for name, _, value in (line.partition(" ") for line in printed.splitlines())}
+        settings = dict(self._settings())
         # ssh separates the files by blanks, and does not quote a blank within a path.
         first_file, *_ = re.split(r" (?=[/~])", settings.get("userknownhostsfile", str(KNOWN_HOSTS)))
         return SshRoute(
@@ -190,6 +188,18 @@ class Ssh:
             key_alias=settings.get("hostkeyalias", ""),
             has_proxy="proxyjump" in settings or "proxycommand" in settings,
         )
+
+    def credentials(self) -> list[tuple[str, str]]:
+        """Return the settings that say as whom and with what ssh would log in."""
+        return [(name, value) for name, value in self._settings() if name in _CREDENTIALS]
+
+    def _settings(self) -> list[tuple[str, str]]:
+        """Return the names and values that `ssh -G` prints, or nothing if it fails."""
+        try:
+            printed = run(self._command_line_with("-G"), "", SECONDS, self._environment()).out
+        except RaftclusterError:
+            return []
+        return [(name, value) for name, _, value in (line.partition(" ") for line in printed.splitlines())]
 
     def presented_keys(self) -> list[HostKey]:
         """Fetch the keys that the host presents, without logging in. The list is empty if it does not answer."""

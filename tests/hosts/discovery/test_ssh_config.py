@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.errors import Refusal
 from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.discovery.merge import candidates
 from raftcluster.hosts.discovery.ssh_config import configured, ssh_to
+from raftcluster.hosts.remote.hostkeys import pin
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh
 from tests.hosts.discovery.test_merge import MX
 
@@ -50,6 +52,9 @@ def found(typed: str) -> Candidate:
         ("Host mx?; HostName %h.example.org", "mx1", "mx1", "mx1.example.org", ("192.0.2.1",)),
         ("Match user ann; HostName 192.0.2.3", "ann@third", "third", "192.0.2.3", ("192.0.2.3",)),
         ("Host 192.0.2.1; Port 2222", "192.0.2.1", "192.0.2.1", "mx1.example.org", ("192.0.2.1",)),
+        ("Host 192.0.2.*; IdentityFile /key", "192.0.2.1", "192.0.2.1", "mx1.example.org", ("192.0.2.1",)),
+        ("Host 192.*; User ann; Host *; Port 2222", "192.0.2.1", "192.0.2.1", "mx1.example.org", ("192.0.2.1",)),
+        ("Host mx1.*; IdentityFile /key", "192.0.2.1", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
         ("Host *; Port 2222", "192.0.2.1", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
         ("Host mx1.*; HostName 10.0.0.1", "mx1.example.org", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
         ("Host tunnel; HostName 127.0.0.1; Port 2222", "tunnel", "tunnel", "tunnel", ()),
@@ -85,3 +90,11 @@ def test_a_key_is_kept_where_ssh_looks_for_it(
     assert ssh.route().key_name == key_name
     assert ssh.route().known_hosts == Path("/my keys/first")
     assert key_name in ssh.remedy(Failure.KEY_CHANGED)
+
+
+def test_keys_that_ssh_would_throw_away_lead_to_the_option_for_a_file(configure: Configure) -> None:
+    configure("Host third; UserKnownHostsFile /dev/null")
+    ssh = Ssh("third", Login())
+    assert "--known-hosts" in ssh.remedy(Failure.KEY_UNKNOWN)
+    with pytest.raises(Refusal, match="--known-hosts"):
+        pin(ssh.route().known_hosts, "third", [])
