@@ -144,3 +144,11 @@ def test_a_command_that_takes_no_message_says_why(host: Host) -> None:
     for selection in ([held], ["--sender", "bounces@example.net"]):
         assert "--again" in run(host.path, "quarantine", "release", *selection, "--yes").stderr
     assert len(host.server.taken) == 1
+
+
+def test_the_alarm_about_a_full_disk_ends_without_further_mail(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("raftcluster.mail.quarantine.store.QUARANTINE_RESERVE_BYTES", 1 << 62)
+        assert offer(host, "<b@example.net>") == REFUSED
+        eventually(lambda: "free disk space" in alarm(host), what="the alarm")
+    eventually(lambda: not alarm(host), what="the alarm ends")
