@@ -90,10 +90,20 @@ def _noting_failure(ctx: click.Context) -> Iterator[None]:
 
         reason = error
         if isinstance(error, click.UsageError):
+            if _is_typing_error(error):
+                raise
             reason = Rejected(error.format_message(), remedy="correct that option, or its variable")
         if ctx.obj is not None:  # The group of all commands gives the data directory.
             note_failure(ctx.obj, reason)
         raise
+
+
+def _is_typing_error(error: click.UsageError) -> bool:
+    """Return True if the error is only in a typed command line, and so says nothing about the next start."""
+    is_service = "NOTIFY_SOCKET" in os.environ or "RAFTCLUSTER_OPTIONS" in os.environ
+    option = error.param if isinstance(error, click.BadParameter) else None
+    is_from_variable = option is not None and str(option.envvar) in os.environ
+    return not is_service and not is_from_variable
 
 
 @click.command(cls=_Serve, epilog=_DETAILS)

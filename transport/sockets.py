@@ -55,17 +55,20 @@ _EXTERNAL_OPTIONS: Final = _keepalive(20, 5, 4)
 """The options for a server outside the cluster set no time limit for sent bytes, so it may stop reading for a while."""
 
 
-def listen(address: Address) -> Socket:
+def listen(address: Address, option: str = "--listen") -> Socket:
     """Return a non-blocking socket that listens at `address`.
 
     The port 0 takes a free port, and the host "" takes all addresses. Raises `AddressInUse` or `MissingPrivilege`.
+    The remedy names the `option` that gives the address.
     """
     where = text(address)
     try:
         family, kind, protocol, resolved = _resolve(address, socket.AI_PASSIVE)[0]
     except OSError as error:
         raise AddressInUse(
-            f"cannot listen at {where}: {error}", subject=where, remedy="give an address of this host, or 0.0.0.0"
+            f"cannot listen at {where}: {error}",
+            subject=where,
+            remedy=f"give an address of this host, or 0.0.0.0, with {option}",
         ) from error
     listener = socket.socket(family, kind, protocol)
     forks.release(listener.fileno())
@@ -76,7 +79,7 @@ def listen(address: Address) -> Socket:
         listener.listen(BACKLOG)
     except OSError as error:
         listener.close()
-        raise _cannot_listen(error, where) from error
+        raise _cannot_listen(error, where, option) from error
     return listener
 
 
@@ -336,7 +339,7 @@ def _set_options(sock: Socket, options: Iterable[tuple[int, int, int]]) -> None:
         sock.setsockopt(level, option, value)
 
 
-def _cannot_listen(error: OSError, where: str) -> AddressInUse | MissingPrivilege:
+def _cannot_listen(error: OSError, where: str, option: str) -> AddressInUse | MissingPrivilege:
     if error.errno in (errno.EACCES, errno.EPERM):
         return MissingPrivilege(
             f"not permitted to listen at {where}",
@@ -350,7 +353,9 @@ def _cannot_listen(error: OSError, where: str) -> AddressInUse | MissingPrivileg
             remedy="stop it (`ss -ltnp` shows it), or use another port",
         )
     return AddressInUse(
-        f"cannot listen at {where}: {error.strerror}", subject=where, remedy="give an address of this host, or 0.0.0.0"
+        f"cannot listen at {where}: {error.strerror}",
+        subject=where,
+        remedy=f"give an address of this host, or 0.0.0.0, with {option}",
     )
 
 

@@ -67,7 +67,8 @@ class LmtpReceiver:
         if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
             text = f"{sockets.text(address)} is no loopback address, and LMTP has no authentication"
             raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
-        self._listener, self._hold = sockets.listen(address), hold
+        self._listener = sockets.listen(address, "--quarantine")
+        self._hold = hold
         self.address = sockets.bound(self._listener)
         self._loop = asyncio.SelectorEventLoop()
         self._stop = asyncio.Event()

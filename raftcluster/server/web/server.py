@@ -83,7 +83,7 @@ class WebServer:
 def open_listener(address: tuple[str, int]) -> sockets.Socket:
     """Listen at the address of `--web`. Raises `AddressInUse` or `MissingPrivilege`."""
     try:
-        return sockets.listen(address)
+        return sockets.listen(address, "--web")
     except AddressInUse as error:
         raise AddressInUse(error.message, subject=error.subject, remedy="choose another with --web") from error
 

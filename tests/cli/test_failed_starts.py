@@ -1,0 +1,48 @@
+"""What `serve` and `status` say when a node does not start because of what it was given."""
+
+import pytest
+
+from tests.support.commands import run
+
+
+@pytest.fixture
+def directory(tmp_path, monkeypatch):
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    path = tmp_path / "node"
+    made = run(path, "init", "--lab", "--name", "test", "--node", "mx1", "--listen", "127.0.0.1:9777", "--no-firewall")
+    assert made.returncode == 0, made.stderr
+    return path
+
+
+def status(directory):
+    shown = run(directory, "status")
+    return shown.stdout + shown.stderr
+
+
+@pytest.mark.parametrize("typed", [["--hlep"], ["--deadline", "soon"]])
+def test_a_typing_error_changes_nothing_in_the_status(directory, typed):
+    before = status(directory)
+    assert run(directory, "serve", *typed).returncode == 2
+    assert status(directory) == before
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "words"),
+    [("RAFTCLUSTER_OPTIONS", "--hlep", ["--hlep"]), ("RAFTCLUSTER_DEADLINE", "soon", [])],
+)
+def test_an_error_in_the_settings_of_the_service_is_in_the_status(directory, monkeypatch, variable, value, words):
+    monkeypatch.setenv(variable, value)
+    assert run(directory, "serve", *words).returncode == 2
+    monkeypatch.delenv(variable)
+    assert value in status(directory)
+
+
+def test_an_address_that_the_host_lacks_leads_to_its_option(directory):
+    refused = run(directory, "serve", "--policy", "none", "--nameserver", "none", "--listen", "203.0.113.77:9777")
+    assert "with --listen" in refused.stderr
+
+
+def test_an_address_with_a_sign_of_the_shell_is_refused(tmp_path):
+    refused = run(tmp_path / "node", "init", "--name", "test", "--node", "mx1", "--advertise", "mx1;id:9777")
+    assert refused.returncode == 2
+    assert "without ;" in refused.stderr
