@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import shlex
 import time
 from collections import defaultdict
 from collections.abc import Iterator
@@ -87,9 +88,8 @@ def load(
     if skipped and not taken:
         raise Rejected(f"{path} has no entry; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
     if sync and before and not text.strip():  # A download that has failed leaves such a file.
-        raise Rejected(
-            f"{path} is empty", subject=str(path), remedy=f"to remove its entries: greylist lists drop {name}"
-        )
+        command = shlex.join(["greylist", "lists", "drop", name])
+        raise Rejected(f"{path} is empty", subject=str(path), remedy=f"to remove its entries: {command}")
     after = taken if sync else before | taken
     removed, added = _difference(before, after)
     if dry_run or not (removed or added):
