@@ -69,3 +69,10 @@ def test_a_row_that_postfix_would_reject_is_skipped():
 def test_an_unknown_word_in_the_column_of_the_actions_is_named():
     named, _ = named_and_taken("a.example;A;sperren\nb.example;B;greylist\nc.example;C;\nd.example;D;OK")
     assert named == [1]
+
+
+@pytest.mark.parametrize("row", ["a.example;{}, since May", "a.example,{} ; since May", 'a.example,"{}";since May'])
+def test_either_separator_ends_the_action_after_the_pattern(row):
+    assert named_and_taken(row.format("greylist")) == ([], {"a.example": "greylist"})
+    assert named_and_taken(row.format("OK"), "greylist") == ([], {"a.example": "allow"})
+    assert named_and_taken(row.format("reject")) == ([1], {})

@@ -18,9 +18,10 @@ _ROW: Final = re.compile(r"(?P<pattern>/\S+?/[a-zA-Z]*|[^\s#;,/][^\s#;,]*)(?P<ga
 _ALLOWING_WORDS: Final = "ok|permit|allow|whitelist|opt-out"
 _GREYLISTING_WORDS: Final = r"gr[ae]ylist\w*|opt-in"
 _OTHER_WORDS: Final = "blacklist|dunno|reject|defer|discard|hold|deny|block"
-_ACTION: Final = re.compile(
-    rf"(?i:{_ALLOWING_WORDS}|{_GREYLISTING_WORDS}|{_OTHER_WORDS})|(?:REJECT|DEFER|DISCARD|HOLD)\s.*"
-)
+_ACTION_WORD: Final = f"(?i:{_ALLOWING_WORDS}|{_GREYLISTING_WORDS}|{_OTHER_WORDS})"
+_ACTION: Final = re.compile(rf"{_ACTION_WORD}|(?:REJECT|DEFER|DISCARD|HOLD)\s.*")
+_LEADING_ACTION: Final = re.compile(rf'^("?) *{_ACTION_WORD} *\1[;,]')
+"""Either separator ends an action that follows the pattern, as in `a.example;greylist, since May`."""
 _ALLOWING: Final = re.compile(_ALLOWING_WORDS, re.IGNORECASE)
 _REFUSAL: Final = rf"(?:{_OTHER_WORDS})(?:ed|_\w+)?|denied|[45]\d\d"
 _AGAINST_ALLOWING: Final = re.compile(
@@ -61,6 +62,7 @@ def read_row(line: str) -> Row | None:
     if found is None:
         return None
     rest = line[found.end() : _ROW_CHARACTERS].replace("\r", " ")
+    rest = _LEADING_ACTION.sub(lambda action: action[0][:-1] + found["separator"], rest)
     # The added line break stays in the last cell only if its quotes are still open.
     written = next(csv.reader([f"{rest}\n"], delimiter=found["separator"], skipinitialspace=True))
     cells = [cell.strip() for cell in written]
