@@ -78,7 +78,7 @@ def without_link(text: str) -> str:
 
 def words_of(text: str) -> list[str]:
     """Return the words of a search without the punctuation around them, so that `Lee, Ann` also finds `Ann Lee`."""
-    words = [original_of(without_link(word.strip(_AROUND_WORD))) for word in text.split()]
+    words = [without_link(word.strip(_AROUND_WORD)) for word in text.split()]
     return [word for word in words if fold(word)] or text.split()
 
 

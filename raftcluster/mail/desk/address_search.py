@@ -71,7 +71,7 @@ class _Word:
 
     def __init__(self, word: str) -> None:
         self._forms = set[str]()
-        for spelling in spellings_of(word):
+        for spelling in {*spellings_of(word), *spellings_of(original_of(word))}:
             self._forms.add(fold(_text(to_bytes(spelling))))
             if normal := normal_sender(spelling):  # Records have a sender without its numbers and tags.
                 self._forms.add(fold(_text(normal)))

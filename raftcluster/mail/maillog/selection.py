@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from raftcluster.errors import Rejected
@@ -45,10 +46,13 @@ def select_logs(
 
 
 def _index(about: str, written: str) -> ListIndex:
+    pattern = without_link(written.strip()) or "<>"
     try:
-        patterns = to_patterns(original_of(without_link(written.strip())) or "<>", about)
+        patterns = set(to_patterns(pattern, about))
     except Rejected as error:
         raise invalid(about, written, error.message) from error
+    with suppress(Rejected):  # What a wrapper holds may be no address.
+        patterns.update(to_patterns(original_of(pattern), about))
     return ListIndex([ListEntry(ALLOW, kind, pattern, "", "", "", 0, None) for kind, pattern in patterns], 0)
 
 

@@ -80,3 +80,18 @@ def test_a_programs_search_keeps_accents_extensions_and_tags():
 @pytest.mark.parametrize("sender", ["btv1==123abc==ann@a.example", "SRS0=hQ2x=T7=a.example=ann@one.example"])
 def test_what_discards_or_releases_takes_only_the_address_as_it_is(sender):
     assert not AddressPattern("ann@a.example", "sender").fits(sender.encode())
+
+
+@pytest.mark.parametrize(
+    "sender",
+    [
+        "prvs=ann=1234abcdef@a.example",
+        "SRS0=hQ2x=T7=163.example=ann@one.example",
+        "SRS0=hQ2x=T7=a.example=list-12-ann=b.example@one.example",
+    ],
+)
+def test_a_sender_is_found_as_the_log_or_the_desk_shows_it(sender):
+    assert all(finders(sender, sender).values())
+    found = finders(normal_sender(sender).decode(), sender)
+    assert found["logs"]
+    assert found["records at the desk"]

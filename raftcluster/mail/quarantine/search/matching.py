@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from raftcluster.internal.arguments import invalid
-from raftcluster.mail.address_matching import fold, fold_name, forms_of, without_link, words_of
+from raftcluster.mail.address_matching import fold, fold_name, forms_of, original_of, without_link, words_of
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 
 _AROUND_ADDRESS: Final = re.compile(r'[\s<>,;:"()]+')
@@ -34,7 +34,7 @@ class Terms(NamedTuple):
     def parts(self, term: str) -> list[str]:
         """Return the texts that must all be found for one of the terms. An empty term has none."""
         if self.by_words:
-            return words_of(term)
+            return [original_of(word) for word in words_of(term)]
         return [term] if term else []
 
     def fold(self, text: str) -> str:
