@@ -66,10 +66,13 @@ class WaitingMail:
             return
         settings = self._greylist.settings()
         now = self._states.now() / 1000
+        was_private = self._states.history_of("privacy")
         for envelope, history in histories.items():
             if open_times := [mail.deferral.time for mail in history.mails(logged_since) if not mail.passed]:
                 self._add_records(history, settings, since=min(open_times))
             mails = [each for each in history.mails(logged_since) if not 0 < each.passed <= now - settings.window]
+            # The logs also have the addresses that `privacy` has kept out of the records.
+            mails = [each for each in mails if each.waiting or not was_private(1000 * each.deferral.time)]
             mails.sort(key=lambda mail: mail.passed or mail.deferral.time, reverse=True)
             yield envelope, [row for mail in mails if (row := self._row(mail, settings, now))]
 

@@ -15,6 +15,7 @@ from raftcluster.mail.desk import desk, log_search, mail_search, recent
 from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
 from raftcluster.mail.maillog.entry import MailLogEntry
 from tests.support.clusters import Cluster
+from tests.support.helpers import eventually
 from tests.support.web_client import WebClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -35,6 +36,15 @@ class TwoHosts(NamedTuple):
     def settle(self) -> None:
         assert self.far.maillog.flush()
         self.near.greylist.stats(consistency="linearizable")
+
+    def pass_this_moment(self) -> None:
+        """Wait until this moment is past both by the clock of the logs and by the cluster's time."""
+
+        def clocks() -> list[float]:
+            return [1000 * time.time(), *(node.greylist._wait_states.now() for node in (self.near, self.far))]
+
+        moment = max(clocks())
+        eventually(lambda: min(clocks()) > moment + 1)
 
     def parts(self, text: str, after: str = "") -> list[Any]:
         parts = [self.web.desk("waiting", address=text, after=after)]
@@ -146,10 +156,16 @@ def test_only_mail_that_greylisting_has_deferred_is_shown(hosts: TwoHosts) -> No
 
 def test_privacy_ends_a_search_of_the_logs(hosts: TwoHosts) -> None:
     hosts.near.greylist.configure({"privacy": True})
+    hosts.pass_this_moment()
+    hosts.near.greylist.check(client="192.0.2.1", sender="private@eight.example", recipient="al@example.org")
+    assert hosts.near.maillog.flush(60)
     answer = hosts.web.desk("waiting", address="example.org")
+    hosts.pass_this_moment()
     hosts.near.greylist.configure({"privacy": False})
+    hosts.pass_this_moment()
     hosts.far.greylist.stats(consistency="linearizable")
     assert "the setting privacy is on" in answer
+    assert hosts.from_logs("private@") == []
 
 
 def test_a_host_without_a_log_is_named_and_its_mail_is_found_later(hosts: TwoHosts) -> None:

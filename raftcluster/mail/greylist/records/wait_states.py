@@ -10,7 +10,8 @@ A record shows the verdicts that were taken from it. Three other facts are kept 
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, Literal
 
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
@@ -18,6 +19,8 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings, read_settings_history
 from raftcluster.mail.greylist.machine.record import Record, join, node_label
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
+
+_Switch = Literal["training", "privacy"]
 
 ENDED: Final = node_label("exempt")
 """This label stands among those of the nodes in a record's counters."""
@@ -46,8 +49,8 @@ class WaitStates:
     def __init__(self, host: Host) -> None:
         self._host = host
         self._revision = -1
-        self._switches: list[tuple[int, bool]] = []
-        """Each change of `training` up to that revision, as its time and the new value, newest first."""
+        self._switches: dict[_Switch, list[tuple[int, bool]]] = {}
+        """Each change of a setting up to that revision, as its time and the new value, newest first."""
 
     def now(self) -> int:
         """Return the cluster's time, in milliseconds."""
@@ -61,11 +64,12 @@ class WaitStates:
 
         def read(tables: ReadTables, now: int) -> dict[bytes, tuple[Record, bool]]:
             window = read_settings(tables).waits.window
+            was_training = self._history_of(tables, "training")
             found = {}
             for key in keys:
                 record = read_record(tables, key) if len(key) == KEY_BYTES else None
                 if record is not None and now < record.expires:
-                    has_passed = not ends_with_deferral(record) or self._was_training(tables, record.last)
+                    has_passed = not ends_with_deferral(record) or was_training(record.last)
                     if has_passed or now < record.last + window:
                         found[key] = record, has_passed
             return found
@@ -82,15 +86,21 @@ class WaitStates:
             origin = [description, author, self._host.name, reason]
         self._host.propose(NAME, ["import", [[key, 0, known.pack()]], origin], deadline=deadline)
 
-    def _was_training(self, tables: ReadTables, time: int) -> bool:
+    def history_of(self, setting: _Switch) -> Callable[[float], bool]:
+        """Return a function that says whether the setting was on at a time, in milliseconds."""
+        return self._host.query(NAME, lambda tables, _: self._history_of(tables, setting))
+
+    def _history_of(self, tables: ReadTables, setting: _Switch) -> Callable[[float], bool]:
         current = read_settings(tables)
         if current.revision != self._revision:
             self._revision = current.revision
-            self._switches = [
-                (changed_at, bool(changes["training"]))
+            self._switches = {}
+        if setting not in self._switches:
+            self._switches[setting] = [
+                (changed_at, bool(changes[setting]))
                 for _, changes, _, _, changed_at, _ in read_settings_history(tables, limits.SCAN_ROWS)
-                if "training" in changes
+                if setting in changes
             ]
-        if not self._switches:  # The last switch may be older than the history.
-            return current.settings.training
-        return next((is_on for changed_at, is_on in self._switches if changed_at <= time), False)
+        # The last switch may be older than the history.
+        switches = self._switches[setting] or [(0, getattr(current.settings, setting))]
+        return lambda time: next((is_on for changed_at, is_on in switches if changed_at <= time), False)
