@@ -8,6 +8,7 @@ load balancer, reads the logs itself and gives the same rows.
 from __future__ import annotations
 
 import math
+import random
 import secrets
 import threading
 from collections import Counter, defaultdict
@@ -166,9 +167,10 @@ class UnfinishedSearches:
 
     def keep(self, cursor: SearchCursor, text: str, search: MailSearch) -> None:
         with self._lock:
+            if len(self._searches) >= DESK_SEARCHES:
+                # If the oldest gave way, searches that take turns would each be dropped just before their turn.
+                del self._searches[random.choice(list(self._searches))]
             self._searches[cursor.search_id, text] = search
-            if len(self._searches) > DESK_SEARCHES:
-                del self._searches[next(iter(self._searches))]
 
 
 def _envelope(entry: MailLogEntry) -> bytes:

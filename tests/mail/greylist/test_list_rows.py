@@ -76,3 +76,7 @@ def test_either_separator_ends_the_action_after_the_pattern(row):
     assert named_and_taken(row.format("greylist")) == ([], {"a.example": "greylist"})
     assert named_and_taken(row.format("OK"), "greylist") == ([], {"a.example": "allow"})
     assert named_and_taken(row.format("reject")) == ([1], {})
+
+
+def test_a_second_pattern_in_a_row_is_named():
+    assert named_and_taken("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})

@@ -28,6 +28,7 @@ _AGAINST_ALLOWING: Final = re.compile(
     rf"(?:{_GREYLISTING_WORDS}|check_\w+|postgrey|sqlgrey|{_REFUSAL})\b", re.IGNORECASE
 )
 _AGAINST_GREYLISTING: Final = re.compile(rf"(?:(?:{_ALLOWING_WORDS})(?:t?ed)?|{_REFUSAL})\b", re.IGNORECASE)
+_LIKE_A_PATTERN: Final = re.compile(r"\S+[.:]\S+")
 _ROW_CHARACTERS: Final = 4_096
 """The cells are read from this much of a line."""
 
@@ -51,8 +52,11 @@ class Row(NamedTuple):
                 return _comment_warning(cell)
         if self.is_cut:
             return "a cell goes on in the next line, where an action would be missed; remove the line break"
-        if re.fullmatch(r'"?[\w-]+"?', self.pattern) and any(re.fullmatch(r"\S+[.:]\S+", cell) for cell in self.cells):
+        if re.fullmatch(r'"?[\w-]+"?', self.pattern) and any(map(_LIKE_A_PATTERN.fullmatch, self.cells)):
             return f"{self.pattern:.40} is taken as the pattern; if it is none, move the pattern to the first column"
+        before_action = self.cells[: self.action_column or 0]
+        if second := next(filter(_LIKE_A_PATTERN.fullmatch, before_action), ""):
+            return f"{second!r:.40} is taken as a comment; if it is a pattern, give it a line of its own"
         return ""
 
 
