@@ -322,7 +322,7 @@ def test_a_pause_of_the_machine_is_no_hang(site: Site, monkeypatch: pytest.Monke
 
 
 def test_failures_without_a_quorum_leave_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftcluster.node.alarms.monitor.BEHIND_SECONDS", 0.5)
+    monkeypatch.setattr("raftcluster.node.alarms.tracker.BEHIND_SECONDS", 0.5)
     with Cluster(2, mail=False) as cluster:
         node = cluster[0]
         job = jobs.Job(node.supervision.jobs, "it is not done")

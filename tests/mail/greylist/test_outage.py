@@ -13,6 +13,8 @@ from typing import Any
 import pytest
 
 from raftcluster.consensus.outage import OutageWatch
+from raftcluster.consensus.ports import Timing
+from raftcluster.consensus.timeouts import derive
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.host import Outage
@@ -108,7 +110,7 @@ def follower(election: Any, linked: set[str]) -> Any:
     """Return what the watch reads of a replica that has applied all five entries."""
     return SimpleNamespace(
         me="a",
-        engine=SimpleNamespace(is_leader=False, commit_index=5, applied=5),
+        engine=SimpleNamespace(is_leader=False, commit_index=5, applied=5, timeouts=derive(Timing(), 3, {}, 0.0)),
         health="ok",
         is_fetching=False,
         guard=SimpleNamespace(election=election, linked=linked, leader_commit_index=5),
