@@ -10,12 +10,15 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from itertools import groupby
 from operator import itemgetter, lt
 from typing import Final
 
 from raftcluster.errors import StorageFailed
+from raftcluster.internal import limits
 from raftcluster.storage.ports import Changes, Chunk, Row, Snapshot
+from raftcluster.storage.view import take_rows
 
 PIECE_ROWS: Final = 64
 """Changed rows that come after a table's last stored key are yielded in chunks of at most this many."""
@@ -60,6 +63,19 @@ class Image:
                 yield from self._table_chunks(table, (rows for _, rows in chunks), changes.pop(table, {}))
         for table in sorted(changes):
             yield from self._table_chunks(table, (), changes[table])
+
+    def to_snapshot(self, anchor: bytes) -> Snapshot:
+        """Return the snapshot that a checkpoint with this `anchor` would give. It takes the place of the image."""
+        if self._snapshot is not None and self._snapshot.index > self.index:  # The leader's tables have just arrived.
+            return self._snapshot
+        return Snapshot(self.index, anchor, {}, self._snapshot_chunks())
+
+    def _snapshot_chunks(self) -> Generator[Chunk, None, None]:
+        with closing(self):
+            for table, chunks in groupby(self.chunks(), itemgetter(0)):
+                rows = (row for _, chunk in chunks for row in chunk)
+                while taken := take_rows(rows, limits.SNAPSHOT_CHUNK_BYTES):
+                    yield table, taken
 
     def _table_chunks(self, table: str, stored: Iterable[list[Row]], changes: Changes) -> Iterator[Chunk]:
         """Yield the stored rows of one table in key order, with `changes` applied to them."""

@@ -1,7 +1,7 @@
 """The backup of a running node, at one log index.
 
 An ordinary checkpoint brings the state to the tables' disk, where it is read in one transaction. So the tick
-thread does not wait.
+thread does not wait. A full disk takes no checkpoint, so the changes since the last one are then read from memory.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from raftcluster.lifecycle.backup.file import BackupHeader, pieces
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
 from raftcluster.membership.api import facts_of
 from raftcluster.membership.tables import ClusterView
-from raftcluster.storage.ports import TableStore
+from raftcluster.storage import disk
+from raftcluster.storage.ports import Snapshot, TableStore
 
 SECONDS: Final = 30.0
 """The time limit of the checkpoint: the disk may be slow, or a snapshot from the leader in transfer."""
@@ -63,7 +64,7 @@ def content(
     if view.destruction is not None:
         raise Rejected("the cluster is being destroyed", subject=facts.name)
     index = runtime.call(lambda replica: replica.engine.applied)
-    while runtime.call(_checkpoint) < index:
+    while (snapshot := _snapshot(runtime, store, directory, index)) is None:
         if time.monotonic() >= end:
             raise Unavailable(
                 f"entry {index} is not in the tables on the disk within {deadline:g} s",
@@ -71,8 +72,6 @@ def content(
                 remedy="see the storage in `raftcluster status`, try again",
             )
         threading.Event().wait(PAUSE_SECONDS)
-    snapshot = store.snapshot()
-    assert snapshot is not None, "a checkpoint was written"
     post("backup-taken", index=snapshot.index)
     header = BackupHeader(
         facts.cluster_id,
@@ -87,6 +86,19 @@ def content(
         int(time.time()),
     )
     return pieces_with_files(header, snapshot, files, directory) if files else pieces(header, snapshot)
+
+
+def _snapshot(runtime: Runtime, store: TableStore, directory: Path, index: int) -> Snapshot | None:
+    """Return the tables at `index` or later, or None if the caller has to wait for them."""
+    if store.health == "full" or not disk.has_space(directory):
+        return runtime.call(_applied_state)
+    return store.snapshot() if runtime.call(_checkpoint) >= index else None
+
+
+def _applied_state(replica: Replica) -> Snapshot | None:
+    """Return the tables with all that is applied, without a write to the disk."""
+    anchor = replica.applied_anchor()
+    return None if anchor is None else replica.applier.overlay.image(anchor.index).to_snapshot(anchor.encode())
 
 
 def _checkpoint(replica: Replica) -> int:

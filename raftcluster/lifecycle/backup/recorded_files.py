@@ -1,6 +1,6 @@
 """Puts the files that extensions keep beside their tables into a backup. `file` has the format.
 
-The rows of the backup say which files belong to it. Their names wait on the disk until all rows are written, so that
+The rows of the backup say which files belong to it. A long list waits on the disk until all rows are written, so that
 neither does the memory grow with their number, nor do the tables keep old pages while the files are read.
 """
 
@@ -18,6 +18,7 @@ from typing import IO, BinaryIO, Final
 from raftcluster.codec import pack
 from raftcluster.errors import BackupIncomplete, StorageFailed
 from raftcluster.extension import RecordedFiles
+from raftcluster.internal import limits
 from raftcluster.lifecycle.backup.file import (
     FORMAT_WITH_FILES,
     PIECE_BYTES,
@@ -31,6 +32,8 @@ from raftcluster.storage.ports import Chunk, Snapshot
 
 NAMED_FILES: Final = 1_000
 """A backup names this many of the files of each kind that it lacks. It counts all of them."""
+LISTING_BYTES: Final = 8 * limits.MIB
+"""A list of names stays in memory up to this size, so that a node with a full disk can be backed up."""
 
 
 def pieces_with_files(
@@ -54,7 +57,11 @@ def pieces_with_files(
             counts[kind.name] = yield from _file_payloads(kind, name, bytes.fromhex(digest), counts[kind.name])
         yield pack({"files": {name: asdict(each) for name, each in counts.items()}})
 
-    with closing(snapshot.chunks), refusals(directory), tempfile.TemporaryFile("w+", dir=directory) as listing:
+    with (
+        closing(snapshot.chunks),
+        refusals(directory),
+        tempfile.SpooledTemporaryFile(LISTING_BYTES, "w+", dir=str(directory)) as listing,
+    ):
         yield from chained(FORMAT_WITH_FILES, payloads(listing))
     for name, each in counts.items():
         if each.missing:
