@@ -30,7 +30,8 @@ def verify(ctx: click.Context, within: float | None, offline: bool, app: str | N
     no host has an intact copy.
 
     The exit code is 0 if everything is equal and intact. It is 14 if the command finds a difference or damage, which it
-    names. It is 5 if the command finds neither, but a member did not answer or there is no quorum.
+    names. It is 5 if the command finds neither, but a member did not answer or there is no quorum. With --offline
+    it is 8 if a file is missing or so damaged that the node refuses to start.
 
     You need --app only together with --offline, because a running node has already loaded its program.
     """

@@ -30,6 +30,7 @@ import errno
 import fcntl
 import json
 import os
+import shlex
 import stat
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -132,18 +133,7 @@ class DataDirectory:
         """
         root = Path(path)
         with refusals(root):
-            try:
-                version = read_file(root / "VERSION").decode("utf-8", "replace")[:80].strip()
-            except (FileNotFoundError, NotADirectoryError) as error:
-                raise StorageRefusal(
-                    f"{root} is no data directory", subject=str(root), remedy=f"create it: {_CREATION_REMEDY}"
-                ) from error
-            if version != VERSION:
-                raise DataVersion(
-                    f"{root} was written as {version!r}, this program reads {VERSION!r}",
-                    subject=str(root),
-                    remedy="install the version that wrote it, or join again with an empty directory",
-                )
+            check_version(root)
             return cls(root, _take_lock(root))
 
     @classmethod
@@ -209,7 +199,9 @@ class DataDirectory:
 
     def generations(self) -> list[int]:
         """Return the certificate generations that have a folder, ascending."""
-        return sorted(int(folder.name) for folder in (self.path / "certificates").iterdir() if folder.name.isdecimal())
+        parent = self.path / "certificates"
+        names = os.listdir(parent) if parent.exists() else []
+        return sorted(int(name) for name in names if name.isdecimal())
 
     # --- files
 
@@ -266,6 +258,27 @@ class DataDirectory:
             self._make_folder(folder.parent)
             folder.mkdir(mode=0o700, exist_ok=True)
             sync_directory(folder.parent)
+
+
+def check_version(root: Path) -> None:
+    """Raise `StorageRefusal` or `DataVersion` unless `root` is a data directory of this format. Raises `OSError`."""
+    file = root / "VERSION"
+    rewrite = f"if no later version has run here, write it again: {shlex.join(['echo', VERSION])} > "
+    rewrite += shlex.quote(str(file))
+    try:
+        version = read_file(file).decode("utf-8", "replace")[:80].strip()
+    except (FileNotFoundError, NotADirectoryError) as error:
+        if (root / "node.json").exists():
+            raise StorageRefusal(f"{file} is missing", subject=str(root), remedy=rewrite) from error
+        remedy = f"create it: {_CREATION_REMEDY}"
+        raise StorageRefusal(f"{root} is no data directory", subject=str(root), remedy=remedy) from error
+    if version != VERSION:
+        other_version = "install the version that wrote it, or join again with an empty directory"
+        raise DataVersion(
+            f"{root} was written as {version!r}, this program reads {VERSION!r}",
+            subject=str(root),
+            remedy=f"{file} is cut short; {rewrite}" if VERSION.startswith(version) else other_version,
+        )
 
 
 def _check_unused(root: Path) -> None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import errno
 import os
 import resource
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -29,6 +29,7 @@ from raftcluster.internal import limits
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
 from raftcluster.storage.read_ahead import ReadAhead
+from raftcluster.storage.truncation import is_truncated
 
 if TYPE_CHECKING:
     from lmdb import _Database
@@ -218,9 +219,7 @@ class Environment:
     def _open_lmdb(self, map_bytes: int) -> lmdb.Environment:
         data = str(self._data_file)
         is_draft = self._data_file.name != DATA
-        # LMDB would block on a pipe.
-        if os.path.exists(data) and not os.path.isfile(data):
-            raise disk.corrupt(self.path, "data.mdb is no regular file")
+        _check_regular(self._data_file)
         try:
             env = lmdb.open(
                 data if is_draft else str(self.path),
@@ -236,40 +235,77 @@ class Environment:
         except lmdb.Error as error:
             raise self.refusal(error) from error
         try:
-            self._extend_truncated_file(env)
+            _extend_short_file(self._data_file, env)
         except OSError as error:
             env.close()
             raise disk.corrupt(self.path, f"its length is invalid: {error.strerror}") from error
         return env
 
-    def _extend_truncated_file(self, env: lmdb.Environment) -> None:
-        """Extend a truncated file with zeros, which LMDB recognises as corrupt.
-
-        Reading the map beyond the end of the file would raise SIGBUS. A healthy file may also be shorter, if its last
-        pages were freed before they were written.
-        """
-        size = _file_bytes(env)
-        if self._data_file.stat().st_size < size:
-            os.truncate(self._data_file, size)
-
     def refusal(self, error: lmdb.Error) -> RaftclusterError:
         """Return this library's error for an error of LMDB. The module's docstring says what each one means."""
-        reason = str(error)
-        is_unmapped = isinstance(error, lmdb.MemoryError)
-        if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (limit_bytes := _address_space()):
-            return (StorageFailed if is_unmapped else StorageFull)(
-                f"{self.path} does not fit into its share of this process's address space of {limit_bytes} bytes",
-                subject=str(self.path),
-                remedy="raise that limit (ulimit -v, LimitAS=) and restart the node",
-            )
-        if isinstance(error, _FULL) or reason.endswith(os.strerror(errno.EDQUOT)):
-            return disk.full(self.path, reason)
-        if reason.endswith(os.strerror(errno.EIO)) and not disk.has_space(self.path):
-            return disk.full(self.path, reason)
-        if isinstance(error, _UNSUITABLE):
-            return Rejected(f"{self.path} cannot hold it: {reason}", subject=str(self.path))
-        if isinstance(error, _CORRUPT):
-            return disk.corrupt(self.path, reason)
-        if reason.endswith((os.strerror(errno.EACCES), os.strerror(errno.EPERM), os.strerror(errno.EROFS))):
-            return disk.forbidden(self.path, reason)
-        return disk.failed(self.path, f"writing {self.path} failed: {reason}")
+        return _refusal(self.path, error)
+
+
+def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the rows with these keys from an environment that is not open. This creates and locks nothing.
+
+    An environment or a database that does not exist has no rows. Raises `OSError`, and as `Environment` does.
+    """
+    file = path / DATA
+    _check_regular(file)
+    if not file.exists() or not file.stat().st_size:
+        return {}
+    try:
+        # LMDB enlarges a map that is too small to the size of the data.
+        with lmdb.open(str(path), map_size=limits.MIB, readonly=True, lock=False, readahead=False, max_dbs=1) as env:
+            if (length := file.stat().st_size) < _file_bytes(env):
+                verdict = is_truncated(file)
+                if verdict:
+                    raise disk.corrupt(path, f"{DATA} is cut short: it has {length} of {_file_bytes(env)} bytes")
+                if verdict is None:  # A short file of another format can only be read safely at its full length.
+                    _extend_short_file(file, env)
+            with env.begin() as transaction:
+                handle = env.open_db(database.encode(), txn=transaction, create=False)
+                return {key: value for key in keys if (value := transaction.get(key, db=handle)) is not None}
+    except lmdb.NotFoundError:
+        return {}
+    except lmdb.Error as error:
+        raise _refusal(path, error) from error
+
+
+def _check_regular(file: Path) -> None:
+    """Raise `StorageFailed` for a data file that is no regular file. LMDB would block on a pipe."""
+    if os.path.exists(file) and not os.path.isfile(file):
+        raise disk.corrupt(file.parent, f"{DATA} is no regular file")
+
+
+def _extend_short_file(file: Path, env: lmdb.Environment) -> None:
+    """Extend a file that lacks its last pages with zeros, which LMDB recognises as corrupt if it reads them.
+
+    Reading the map beyond the end of the file would raise SIGBUS. `truncation.py` says why a healthy file may be short.
+    """
+    size = _file_bytes(env)
+    if file.stat().st_size < size:
+        os.truncate(file, size)
+
+
+def _refusal(path: Path, error: lmdb.Error) -> RaftclusterError:
+    reason = str(error)
+    is_unmapped = isinstance(error, lmdb.MemoryError)
+    if (is_unmapped or isinstance(error, lmdb.MapFullError)) and (limit_bytes := _address_space()):
+        return (StorageFailed if is_unmapped else StorageFull)(
+            f"{path} does not fit into its share of this process's address space of {limit_bytes} bytes",
+            subject=str(path),
+            remedy="raise that limit (ulimit -v, LimitAS=) and restart the node",
+        )
+    if isinstance(error, _FULL) or reason.endswith(os.strerror(errno.EDQUOT)):
+        return disk.full(path, reason)
+    if reason.endswith(os.strerror(errno.EIO)) and not disk.has_space(path):
+        return disk.full(path, reason)
+    if isinstance(error, _UNSUITABLE):
+        return Rejected(f"{path} cannot hold it: {reason}", subject=str(path))
+    if isinstance(error, _CORRUPT):
+        return disk.corrupt(path, reason)
+    if reason.endswith((os.strerror(errno.EACCES), os.strerror(errno.EPERM), os.strerror(errno.EROFS))):
+        return disk.forbidden(path, reason)
+    return disk.failed(path, f"writing {path} failed: {reason}")

@@ -15,7 +15,7 @@ from raftcluster.storage.environment import Environment
 if TYPE_CHECKING:
     from raftcluster.storage.environment import Database
 
-_VALUES: Final = "values"
+VALUES: Final = "values"
 
 
 class LocalStore:
@@ -88,7 +88,7 @@ class LocalStore:
         if self._opened is None:
             environment = Environment(self._path, limits.LOCAL_MAP_BYTES)
             try:
-                self._opened = environment, environment.database(_VALUES)
+                self._opened = environment, environment.database(VALUES)
             except BaseException:
                 environment.close()
                 raise

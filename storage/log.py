@@ -24,7 +24,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
@@ -62,14 +62,75 @@ class _Segment:
     """The greatest index of an entry that was appended in it."""
 
 
+@dataclass(slots=True)
+class StoredLog:
+    """What the files of a log hold, up to the first damage."""
+
+    path: Path
+    image: LogImage = field(default_factory=lambda: LogImage([], 0, None, 0))
+    state: LogState = field(default_factory=LogState)
+    segments: list[_Segment] = field(default_factory=list)
+    end: SegmentPosition = field(default_factory=lambda: SegmentPosition(0, 1))
+    """The last complete frame ends at this position in the last segment."""
+    last_frame: bytes = b""
+    torn_bytes: int = 0
+    """An unfinished write of this length follows the last frame."""
+    damage: str = ""
+    """This says why the rest cannot be read. It is empty for an intact log."""
+
+    @property
+    def frames(self) -> int:
+        """The number of frames that have become durable since the log was created."""
+        return self.end.sequence - 1
+
+    def check(self, frames: int = 0) -> None:
+        """Raise `StorageFailed` if the log is damaged, or has fewer than `frames` frames, which were durable once."""
+        if self.damage:
+            raise disk.corrupt(self.path, self.damage)
+        if self.frames < frames:
+            raise disk.corrupt(self.path, f"its end is missing: it has {self.frames} frames, and had {frames}")
+
+
+def segment_files(path: Path) -> list[Path]:
+    """Return the segments of the log in `path`, the oldest first. Raises `OSError`, which `glob` would hide."""
+    return sorted(each for each in path.iterdir() if each.suffix == SUFFIX) if path.exists() else []
+
+
+def read_log(path: Path) -> StoredLog:
+    """Read the log in `path` without changing it. A log that does not exist is empty. Raises `OSError`."""
+    stored = StoredLog(path)
+    replay = Replay()
+    files = segment_files(path)
+    try:
+        for file in files:
+            if not _SEGMENT_NAME.fullmatch(file.name):
+                raise Damage(f"{file.name} is no name of a segment")
+            if not file.is_file():
+                raise Damage(f"{file.name} is no regular file")
+            data = read_file(file)
+            number = int(file.stem, 16)
+            stored.end = replay.add(data, number)
+            stored.last_frame = data[replay.newest : stored.end.offset]
+            stored.torn_bytes = segment.torn_length(data, stored.end)
+            if stored.torn_bytes and file != files[-1]:
+                raise Damage(f"frame {stored.end.sequence} fails its checksum, and others follow")
+            stored.segments.append(_Segment(file, number, len(data), replay.last_appended))
+        stored.image = replay.image()
+    except Damage as error:
+        stored.damage = str(error)
+        stored.image = replay.partial_image()
+    stored.state = replay.state
+    return stored
+
+
 class LogStore:
     """Implements `ports.Log`, where the methods are documented, in the directory `path`.
 
     `on_durable` is called for a ticket before `block` returns that ticket.
     """
 
-    def __init__(self, path: Path, *, most_bytes: int = limits.LOG_BYTES) -> None:
-        """Open the log at `path`, or create it.
+    def __init__(self, path: Path, *, most_bytes: int = limits.LOG_BYTES, stored: StoredLog | None = None) -> None:
+        """Open the log at `path`, or create it. A caller that has just read it passes it as `stored`.
 
         Raises `StorageFailed` for a damaged log, `StorageFull` if its first segment does not fit, `MissingPrivilege` if
         this user may not write it, and `Refusal` in a process without real threads.
@@ -118,7 +179,7 @@ class LogStore:
             if not path.exists():
                 path.mkdir(mode=0o700)
                 sync_directory(path.parent)
-            self._image: LogImage | None = self._recover()
+            self._image: LogImage | None = self._recover(stored or read_log(path))
         except OSError as error:
             self._close_files()
             raise self._translate_error(error) from error
@@ -142,11 +203,6 @@ class LogStore:
     def written(self) -> int:
         """The number of frames that have become durable since the log was created. Any thread may read it."""
         return self._place.sequence - 1
-
-    def check_end(self, frames: int) -> None:
-        """Raise `StorageFailed` when the log has fewer than `frames` frames, which were durable once."""
-        if self.written < frames:
-            raise disk.corrupt(self._path, f"its end is missing: it has {self.written} frames, and had {frames}")
 
     def submit(self, records: Sequence[Record]) -> int:
         self._ticket += 1
@@ -381,43 +437,27 @@ class LogStore:
 
     # --- opening and reading
 
-    def _recover(self) -> LogImage:
-        """Read all segments, remove a torn frame, and write the last complete frame again.
+    def _recover(self, stored: StoredLog) -> LogImage:
+        """Continue the `stored` log: remove a torn frame, and write the last complete frame again.
 
         It is written again because, after a failed fsync, data that a restarted process reads may be in the page cache
         only (Rebello et al., Can Applications Recover from fsync Failures?, ATC 2020).
         """
+        stored.check()
         (self._path / NEXT).unlink(missing_ok=True)
-        replay = Replay()
-        paths = sorted(each for each in self._path.iterdir() if each.suffix == SUFFIX)  # `glob` would hide errors.
-        if not paths:
+        if not stored.segments:
             self._begin_segment(0, bounded=True)
-            return replay.image()
-        data = b""
-        torn_bytes = 0
-        try:
-            for path in paths:
-                if not _SEGMENT_NAME.fullmatch(path.name):
-                    raise Damage(f"{path.name} is no name of a segment")
-                data = read_file(path)
-                each = _Segment(path, int(path.stem, 16), len(data))
-                self._place = replay.add(data, each.number)
-                each.last = replay.last_appended
-                torn_bytes = segment.torn_length(data, self._place)
-                if torn_bytes and path != paths[-1]:
-                    raise Damage(f"frame {self._place.sequence} fails its checksum, and others follow")
-                self._segments.append(each)
-            image = replay.image()
-        except Damage as error:
-            raise disk.corrupt(self._path, str(error)) from error
-        self._state = replay.state
+            return stored.image
+        self._segments = stored.segments
+        self._place = stored.end
+        self._state = stored.state
         self._file = self._open(self._segments[-1].path)
-        if torn_bytes:
-            logger.info("removing an unfinished write of %d bytes from the log", torn_bytes)
-        _erase(self._file, self._place.offset, len(data))
-        _write_at(self._file, data[replay.newest : self._place.offset], replay.newest)
+        if stored.torn_bytes:
+            logger.info("removing an unfinished write of %d bytes from the log", stored.torn_bytes)
+        _erase(self._file, self._place.offset, self._segments[-1].length)
+        _write_at(self._file, stored.last_frame, self._place.offset - len(stored.last_frame))
         sync_directory(self._path)
-        return image
+        return stored.image
 
     def _read(self) -> LogImage:
         """Read the durable part of the log from the disk. Any thread may call this."""

@@ -230,6 +230,8 @@ class Replay:
         """The sequence number that the next frame should have."""
         self._entries: list[Entry] = []
         """The entries that have been read. If a segment is missing, these are only the entries after it."""
+        self._before_gap: list[Entry] = []
+        """These entries were read before the first segment that is missing."""
 
     def image(self) -> LogImage:
         """Return the restored log. Raises `Damage` when a segment with entries is missing."""
@@ -237,6 +239,10 @@ class Replay:
         if state.last and len(self._entries) != state.last - state.first + 1:
             raise Damage(f"the segment that holds entry {state.first} is missing")
         return LogImage(self._entries, state.term, state.vote, state.commit)
+
+    def partial_image(self) -> LogImage:
+        """Return what has been read of a damaged log, up to the damage or to the first segment that is missing."""
+        return LogImage(self._before_gap or self._entries, self.state.term, self.state.vote, self.state.commit)
 
     def add(self, data: bytes, number: int) -> SegmentPosition:
         """Add the complete frames of the next segment, whose first frame has this `number`.
@@ -264,6 +270,7 @@ class Replay:
         state = LogState(*records[0][1:])
         if not follows:
             self.state = state
+            self._before_gap = self._before_gap or self._entries
             self._entries = []
         elif state != self.state:
             raise Damage(f"a segment begins with {state} and should with {self.state}")

@@ -44,7 +44,7 @@ from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageR
 from raftcluster.internal import failpoints, limits
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.storage import disk, key_files, runs
-from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, remove_drafts
+from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, peek, remove_drafts
 from raftcluster.storage.filters import FilterBuilder
 from raftcluster.storage.long_reads import LongReads
 from raftcluster.storage.ports import Changes, Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
@@ -106,6 +106,12 @@ def _write_chunks(env: Environment, chunks: Iterator[Chunk]) -> Handles:
             for table, rows in chain([first], islice(chunks, INSTALL_CHUNKS - 1)):
                 transaction.cursor(_database(env, table, handles, transaction)).putmulti(rows, append=True)
     return handles
+
+
+def read_checkpoint(path: Path) -> tuple[bytes | None, int]:
+    """Return the anchor of tables that are not open, and what `LmdbTableStore.log` would. Raises as `peek` does."""
+    rows = peek(path, CHECKPOINT, [ANCHOR, LOG])
+    return rows.get(ANCHOR), int.from_bytes(rows.get(LOG, b""))
 
 
 class LmdbTableStore:

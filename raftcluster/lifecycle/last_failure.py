@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.exception_texts import text_of
 from raftcluster.internal.launcher import lock_holder
-from raftcluster.storage.directory import DataDirectory, read_object, replace_file
+from raftcluster.storage.directory import DataDirectory, check_version, read_object, replace_file
 from raftcluster.storage.disk import CorruptData
 
 FILE: Final = "failure.json"
@@ -51,6 +51,7 @@ def note_failure(path: Path, error: Exception) -> None:
         remedy = "look for the traceback in the node's log, and correct the cause"
     corrupt_folder = Path(error.subject).name if isinstance(error, CorruptData) else ""
     with suppress(RaftclusterError, OSError):
+        check_version(path)  # `status` finds that fault by itself, and a note would outlast the repair.
         failure = LastFailure(DataDirectory.look(path).read_node()["cluster_id"], message, remedy, corrupt_folder)
         replace_file(path / FILE, json.dumps(failure._asdict()).encode())
 

@@ -12,6 +12,7 @@ names.
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
@@ -21,8 +22,7 @@ from raftcluster.errors import DataVersion
 from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
 from raftcluster.migration import schemas_after
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
-from raftcluster.storage.log import LogStore
-from raftcluster.storage.ports import Entry
+from raftcluster.storage.ports import Entry, LogImage
 from raftcluster.storage.tables import LmdbTableStore
 
 FILE: Final = "machines.json"
@@ -44,7 +44,9 @@ class MachineRecord:
     """
 
 
-def check(directory: DataDirectory, machines: MachineSet, log: LogStore, store: LmdbTableStore) -> MachineRecord:
+def check(
+    directory: DataDirectory, machines: MachineSet, load_log: Callable[[], LogImage], store: LmdbTableStore
+) -> MachineRecord:
     """Check that `machines` can open the directory, and return the record to `write`. This changes nothing.
 
     Raises:
@@ -52,7 +54,7 @@ def check(directory: DataDirectory, machines: MachineSet, log: LogStore, store: 
         StorageFailed: The file or the log is damaged.
     """
     enabled = checkpoint_features(store)
-    record = _read(directory)
+    record = read(directory)
     running = machines.schemas(enabled)
     migrating = {each.name for each in machines.migrations if each.feature not in enabled}
     if record is not None and record.schemas == running and migrating <= set(record.migrating):
@@ -61,7 +63,7 @@ def check(directory: DataDirectory, machines: MachineSet, log: LogStore, store: 
 
     anchor = store.anchor()
     checkpoint = 1 if anchor is None else anchor[0]
-    tail = [entry for entry in log.load().entries if entry[1] > checkpoint]
+    tail = [entry for entry in load_log().entries if entry[1] > checkpoint]
     position = [checkpoint, *(tail[-1][1:] if tail else ())]
     if record is None:
         record = _inferred(store, tail)
@@ -87,20 +89,21 @@ def write(directory: DataDirectory, record: MachineRecord) -> None:
     Raises:
         StorageFull, StorageFailed, MissingPrivilege: The file cannot be written.
     """
-    if _read(directory) != record:
+    if read(directory) != record:
         directory.write(FILE, (json.dumps(asdict(record), indent=2) + "\n").encode())
 
 
 def checkpoint_schemas(directory: DataDirectory, store: LmdbTableStore) -> dict[str, int]:
     """The schemas with which the checkpoint was written; 0 where only the name is known."""
-    record = _read(directory) or _inferred(store, [])
+    record = read(directory) or _inferred(store, [])
     anchor = store.anchor()
     if record.former is not None and anchor is not None and record.position[:1] == [anchor[0]]:
         record = record.former
     return record.schemas
 
 
-def _read(directory: DataDirectory) -> MachineRecord | None:
+def read(directory: DataDirectory) -> MachineRecord | None:
+    """Return the stored record, or None if there is none. Raises `StorageFailed` if it is damaged."""
     file = directory.path / FILE
     content = read_object(file)
     try:

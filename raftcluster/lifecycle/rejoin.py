@@ -21,6 +21,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -34,8 +35,10 @@ from raftcluster.internal.steps import Step
 from raftcluster.internal.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
+from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
+from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.joining.join import FormerMember, join
@@ -156,7 +159,12 @@ def rejoin(
                 reason=reason,
                 progress=progress,
             )
-            _join(directory, old, address, invitation, ask)
+            try:
+                _join(directory, old, address, invitation, ask)
+            except RaftclusterError as failure:
+                if invitation is None:
+                    _advise_on_damage(failure, directory, old)
+                raise
             if DataDirectory.look(_stage(directory, old) / "new").read_node()["cluster_id"] != old["cluster_id"]:
                 progress(f"warning: {old['name']} moves to another cluster; what only its former one had is set aside")
                 if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
@@ -250,6 +258,16 @@ def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
         failure.remedy = step.to_remedy()
     if is_superseded:
         failure.message = step.cause
+
+
+def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: Mapping[str, Any]) -> None:
+    """Give `failure` the step of `status` as its remedy, if the directory has damage that needs more than a rejoin."""
+    with suppress(RaftclusterError):
+        examination = examine(directory)
+        step = step_instead_of_start(directory, old, examination) if examination.faults else None
+        lacks_credentials = examination.faults.keys() & {Part.TRUST, Part.CERTIFICATES}
+        if step is not None and (lacks_credentials or step.code == "data-lost"):
+            failure.remedy = f"{step.cause}; {step.to_remedy()}"
 
 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:

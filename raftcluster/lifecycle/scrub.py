@@ -6,23 +6,29 @@ Programs never pass the parameter `load_mail`, because `raftcluster.assembly.ope
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
+from typing import Any
 
 from raftcluster.config.change_chain import Proof, ProofPosition, prove, read_proof
 from raftcluster.config.machine import CHANGES, NAME
+from raftcluster.consensus import recovery, voter_set
+from raftcluster.consensus.entry_fields import COMMAND, INDEX
 from raftcluster.errors import DataVersion
 from raftcluster.internal.limits import SCAN_ROWS
 from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.lifecycle import machine_record
+from raftcluster.lifecycle.backup.offline import check_finished, replay
+from raftcluster.lifecycle.examination import DirectoryReport, examine
 from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
-from raftcluster.machine import StateMachine
+from raftcluster.lifecycle.stopped_host import refuse_damaged
+from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.membership.node_record import has_mail
 from raftcluster.migration import Migration, schemas_after
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.image import Image
-from raftcluster.storage.log import LogStore
+from raftcluster.storage.ports import Entry
 from raftcluster.storage.tables import LmdbTableStore
 from raftcluster.verification.answer import Answer, Trouble
 from raftcluster.verification.report import NodeFinding, VerificationReport, compare_tables
@@ -52,24 +58,27 @@ def scrub(
 
     Raises:
         StorageRefusal: `path` is not a data directory, or a node uses it.
-        StorageFailed: The log or the tables cannot be opened.
+        StorageFailed: A file is missing or damaged, so that `Node.open` raises the same error.
         DataVersion: The data needs other state machines, or a later version of the library.
     """
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory.open(path))
+        check_finished(directory.path)
         node = directory.read_node()
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
-        log = stack.enter_context(closing(LogStore(directory.log)))
+        examination = examine(directory)
+        refuse_damaged(directory, node, examination, has_app=bool(machines or extensions))
+        entries = len(examination.log.image.entries)
         store = stack.enter_context(closing(LmdbTableStore(directory.tables)))
         snapshot = store.snapshot()
         answer = Answer(0 if snapshot is None else snapshot.index)
         image = stack.enter_context(closing(Image(answer.index, snapshot, {})))
-        for frame in check_image(image, log, inspectors(everything.latest), lambda seconds: None):
+        for frame in check_image(image, lambda: entries, inspectors(everything.latest), lambda seconds: None):
             answer.add(frame)
         uninspected = []
         if not any(each.where == "cluster.facts" and each.key in (None, b"enabled") for each in answer.troubles):
             uninspected = _check_program(directory, store, everything, is_embedder=bool(machines or extensions))
-        proof = None if answer.troubles else _prove(store)  # unreadable rows are in the report already
+        proof = None if answer.troubles else _prove(_ConfigTables(store))  # The report has unreadable rows already.
         if proof is not None and proof.bad is not None:
             trouble = Trouble(f"{NAME}.{CHANGES}", NUMBER.pack(proof.bad), f"revision {proof.bad}: {proof.reason}")
             answer.troubles.append(trouble)
@@ -78,19 +87,40 @@ def scrub(
 
 
 def verify_config(path: str | os.PathLike[str]) -> Proof:
-    """Verify the chain of configuration changes of the stopped node in `path`, as of its last checkpoint.
+    """Verify the chain of configuration changes of the stopped node in `path`.
 
-    For a running node, use `Config.verify`.
+    The chain ends with the last change that the node knows to be committed. For a running node, use `Config.verify`.
 
     Returns:
         A proof whose `bad` is the first revision that was altered, or None if the chain is intact.
 
     Raises:
         StorageRefusal: `path` is not a data directory, or a node uses it.
-        StorageFailed: The tables cannot be opened.
+        StorageFailed: The log or the tables are missing or damaged.
     """
-    with DataDirectory.open(path) as directory, closing(LmdbTableStore(directory.tables)) as store:
-        return _prove(store)
+    with DataDirectory.open(path) as directory:
+        node = directory.read_node()
+        examination = examine(directory)
+        if examination.data_fault:
+            refuse_damaged(directory, node, examination)
+        with closing(LmdbTableStore(directory.tables)) as store:
+            proof = _prove(_ConfigTables(store))
+            if proof.bad is None and (tail := _committed_tail(examination, node)):
+                # The configuration depends on no state machine of the program or of its extensions.
+                proof = _prove(replay(MachineSet((), ()), store, examination.anchor, tail).tables(NAME))
+            return proof
+
+
+def _committed_tail(examination: DirectoryReport, node: Mapping[str, Any]) -> list[Entry]:
+    """Return the committed entries that the tables lack, as they do after a crash. `node` is node.json."""
+    anchor = examination.anchor
+    found = recovery.recover(examination.log.image, anchor)
+    tail = [entry for entry in found.entries if entry[INDEX] > (anchor.index if anchor else 1)]
+    voters = anchor.voters if anchor else (node["founder"],)
+    # The stored commit index trails, but all that the only voter has stored is committed.
+    if voters == (node["node_id"],) and all(voter_set.decode(entry[COMMAND]) is None for entry in tail):
+        return tail
+    return [entry for entry in tail if entry[INDEX] <= found.commit]
 
 
 def _check_program(
@@ -113,8 +143,7 @@ def _check_program(
     return sorted(held.keys() - builtin.keys())
 
 
-def _prove(store: LmdbTableStore) -> Proof:
-    tables = _ConfigTables(store)
+def _prove(tables: ReadTables) -> Proof:
     position = ProofPosition()
     while not position.done:
         position = prove(tables, position, SCAN_ROWS)

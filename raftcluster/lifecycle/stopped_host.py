@@ -16,13 +16,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.consensus.receipts import Evidence
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal import volumes
 from raftcluster.internal.launcher import UNIT, Launcher, lock_holder
 from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.lifecycle.backup.offline import check_finished
+from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.service_file import service_setting
@@ -30,15 +30,18 @@ from raftcluster.membership.advice import MemberStanding, restore_backup
 from raftcluster.membership.reconciler import REMOVED
 from raftcluster.membership.stored_situation import stored_launcher, stored_step
 from raftcluster.storage import disk
-from raftcluster.storage.directory import DataDirectory, read_object
+from raftcluster.storage.directory import DataDirectory, check_version
 from raftcluster.transport import sockets
 
-RECEIPTS: Final = "receipts.json"
-"""This file in the data directory holds the evidence of the rollback detector."""
 SYSTEMD_TIMEOUT: Final = 1.0
 """systemd gets this many seconds for an answer about the unit."""
 _GOOD_RESULTS: Final = ("", "success", "exec-condition")
 """A unit with one of these results has not failed. The last one means that there was no node to start."""
+_DISPENSABLE: Final = {
+    Part.MACHINES: "the record of the versions of the state machines that {0} has run",
+    Part.LOCAL: "the settings below local/ that only {0} has",
+}
+"""A node starts without these parts. Each is mapped to what is lost with it; {0} is the node's name."""
 
 
 def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
@@ -55,6 +58,7 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         check_finished(path)
         if not (path / "node.json").exists():
             return _without_node(path, error, launcher)
+        check_version(path)
         directory = DataDirectory.look(path)
         try:
             node = directory.read_node()
@@ -67,15 +71,87 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         return _step_for_error("not-permitted", error, launcher.me)
 
 
-def step_instead_of_start(directory: DataDirectory, node: Mapping[str, Any]) -> Step | None:
-    """Return the next step if this node is known to be unfit as a member, and otherwise None. `node` is node.json."""
+def step_instead_of_start(
+    directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport | None
+) -> Step | None:
+    """Return the next step if this node is known to be unfit as a member, and otherwise None.
+
+    `node` is node.json. `examination` is None if the directory could not be examined.
+    """
     if (directory.path / REMOVED).exists():
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
-    stored = read_object(directory.path / RECEIPTS) or {}
-    evidence = Evidence.from_value(stored) if stored.get("cluster_id") == node["cluster_id"] else None
-    if evidence is not None and node["node_id"] in evidence.excluded:
+    if examination and examination.faults.keys() - _DISPENSABLE.keys():
+        return _after_damage(directory, node, examination)
+    evidence = read_evidence(directory, node["cluster_id"])
+    if node["node_id"] in evidence.excluded:
         return stored_step(directory, node, MemberStanding.DAMAGED, ask=True, evidence=evidence)
     return None
+
+
+def refuse_damaged(
+    directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport, *, has_app: bool = False
+) -> None:
+    """Raise the gravest fault, if there is one, with the remedy that `status` gives. This may dial the members."""
+    if fault := next(iter(examination.faults.values()), None):
+        fault.remedy = _after_damage(directory, node, examination, has_app=has_app).to_remedy()
+        raise fault
+
+
+def _after_damage(
+    directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport, *, has_app: bool = False
+) -> Step:
+    """Return the step for the gravest fault of the directory."""
+    launcher = stored_launcher(directory.path, node, has_app=has_app)
+    me = launcher.me
+    faults = examination.faults
+    part, fault = next(iter(faults.items()))
+    cause = f"the node of {me} cannot run, because {fault.message}"
+    if part in _DISPENSABLE:
+        return Step("start-failed", cause, me, [_set_aside(directory, part, launcher)])
+
+    recover = launcher.while_stopped(me, "recover")
+    is_unreadable = examination.has_lost_tables
+    if Part.TRUST in faults:  # Without this file, the host does not know whether there are other members.
+        as_gone, restore = _go_on_without_data(me)
+        loss = Loss([], f"the changes that {me} lacks, if it lacks any")
+        last_resort = restore if is_unreadable else Alternative(recover, [Condition("no-member")], loss)
+        return Step("start-failed", cause, me, [_put_back(faults[Part.TRUST], me), as_gone, last_resort])
+
+    standing = MemberStanding.UNACCEPTED if Part.CERTIFICATES in faults else MemberStanding.DAMAGED
+    evidence = None if Part.RECEIPTS in faults else read_evidence(directory, node["cluster_id"])
+    step = stored_step(
+        directory, node, standing, ask=True, has_app=has_app, evidence=evidence, is_unreadable=is_unreadable
+    )
+    if step.code == "data-lost" and not is_unreadable:  # What is left here may be later than the last backup.
+        unread = Loss([me], "the changes that can no longer be read; recover shows first what is left")
+        keep_rest = Alternative(recover, (), unread if examination.data_fault else None)
+        step = replace(step, alternatives=[keep_rest, *step.alternatives])
+    elif step.code == "data-lost" and examination.has_whole_log:
+        step = replace(step, alternatives=[_set_aside(directory, Part.TABLES, launcher), *step.alternatives])
+    return replace(step, cause=cause)
+
+
+def _set_aside(directory: DataDirectory, part: Part, launcher: Launcher) -> Alternative:
+    """Return the alternative by which the node starts without a part that it can do without."""
+    me = launcher.me
+    move = HostCommand(me, "repair", f"move {directory.path / part} away")
+    loss = Loss([me], _DISPENSABLE[part].format(me)) if part in _DISPENSABLE else None
+    return Alternative([move, launcher.start(me)], (), loss)
+
+
+def _put_back(damage: RaftclusterError, me: str) -> Alternative:
+    return Alternative([HostCommand(me, "repair", f"put an intact copy of {damage.subject} back, and start the node")])
+
+
+def _examine_if_unused(directory: DataDirectory) -> DirectoryReport | None:
+    """Return None if a process uses the directory, so that its files may change, or if this user may not read them."""
+    if lock_holder(directory.path):
+        return None
+    try:
+        examination = examine(directory)
+    except MissingPrivilege:
+        return None
+    return None if lock_holder(directory.path) else examination
 
 
 def _step_for_error(code: str, error: RaftclusterError, host: str) -> Step:
@@ -104,8 +180,11 @@ def _with_node(directory: DataDirectory, node: Mapping[str, Any]) -> Step:
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         repair = "see in dmesg whether that disk has failed, repair it, and mount it writable"
         return _repair_and_start("read-only", f"{path} is on a read-only file system", repair, launcher)
-    if step := step_instead_of_start(directory, node):
+    examination = _examine_if_unused(directory)
+    if step := step_instead_of_start(directory, node, examination):
         return step
+    if examination and examination.faults:
+        return _after_damage(directory, node, examination)
     if failure := read_failure(path, node["cluster_id"]):
         return _after_failure(directory, node, failure, launcher)
     if holder := lock_holder(path):
@@ -130,9 +209,7 @@ def _after_failure(directory: DataDirectory, node: Mapping[str, Any], failure: L
         step = stored_step(directory, node, MemberStanding.DAMAGED, ask=True, is_unreadable=True)
         step = replace(step, cause=f"the node of {me} cannot run, because {failure.message}")
     elif failure.corrupt_folder == directory.local.name:  # `rejoin` would keep this folder.
-        set_aside = HostCommand(me, "repair", f"move {directory.local} away")
-        loss = Loss([me], f"the settings below local/ that only {me} has")
-        step = replace(step, alternatives=[Alternative([set_aside, launcher.start(me)], (), loss)])
+        step = replace(step, alternatives=[_set_aside(directory, Part.LOCAL, launcher)])
     else:
         return step
     # The note stays until a start succeeds, even if the operator has put intact files back.
@@ -208,8 +285,7 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
 
 def _without_identity(damage: RaftclusterError, me: str) -> Step:
     """Return the step for a damaged node.json. Without that file, not even `rejoin` can use the directory."""
-    put_back = HostCommand(me, "repair", f"put an intact copy of {damage.subject} back, and start the node")
-    return Step("start-failed", damage.message, me, [Alternative([put_back]), *_go_on_without_data(me)])
+    return Step("start-failed", damage.message, me, [_put_back(damage, me), *_go_on_without_data(me)])
 
 
 def _go_on_without_data(me: str) -> list[Alternative]:

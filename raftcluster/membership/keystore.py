@@ -16,8 +16,7 @@ from __future__ import annotations
 import json
 import mmap
 import re
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -27,7 +26,15 @@ from raftcluster.errors import FrameError, Rejected, StorageFailed
 from raftcluster.membership.manifests import ManifestLink, endorsed
 from raftcluster.membership.records import rejected
 from raftcluster.storage.directory import DataDirectory, damaged, files_below, read_file
-from raftcluster.transport.certificates import key_matches, make_request, new_key, public_key, sign, verify_leaf
+from raftcluster.transport.certificates import (
+    key_matches,
+    make_request,
+    new_key,
+    public_key,
+    sign,
+    validity,
+    verify_leaf,
+)
 from raftcluster.transport.ports import Identity, Peer, SubjectId
 
 UNNUMBERED: Final = 0
@@ -73,9 +80,10 @@ class Keystore:
         return {number for number in self.on_disk() if self._file(number, "root.pem").exists()}
 
     def keys(self) -> dict[int, bytes]:
-        """Return all private keys by generation, the oldest first. A spare key comes last, under `UNNUMBERED`."""
+        """Return all intact keys by generation, the oldest first. A spare key comes last, under `UNNUMBERED`."""
         files = {number: self._file(number, "node.key") for number in [*sorted(self.on_disk()), UNNUMBERED]}
-        return {number: read_file(file) for number, file in files.items() if file.exists()}
+        keys = {number: read_file(file) for number, file in files.items() if file.exists()}
+        return {number: key for number, key in keys.items() if _is_key(key)}
 
     def spare(self) -> bytes:
         """Return the request for the spare key. It is empty without such a key, or if a certificate has used it."""
@@ -156,6 +164,19 @@ class Keystore:
         """Return the roots of these generations (PEM)."""
         return [self._read(number, "root.pem") for number in numbers]
 
+    def check(self, trust: StoredTrust) -> None:
+        """Raise `StorageFailed` if the key or a certificate that `trust` names is missing or damaged."""
+        checks: list[tuple[int, str, Callable[[bytes], object]]] = [
+            (trust.presented, "node.key", public_key),
+            (trust.presented, "node.pem", validity),
+            *((number, "root.pem", validity) for number in trust.trusted),
+        ]
+        for number, name, parse in checks:
+            try:
+                parse(self._read(number, name))
+            except Rejected as error:
+                raise damaged(self._file(number, name), error.message) from error
+
     def forget(self, numbers: Iterable[int]) -> None:
         """Delete these generations, the keys first."""
         for number in numbers:
@@ -179,8 +200,7 @@ class Keystore:
             except StorageFailed:
                 if number in self.rooted():  # Otherwise the running node has just deleted this generation.
                     raise
-        with suppress(StorageFailed):  # A damaged chain names no root.
-            roots += [link.root for link in self.chain() if link.root]
+        roots += [link.root for link in self.readable_chain() if link.root]
         files = [path for path in files_below(self._directory.path) if path.is_file() and not path.is_symlink()]
         return [file for file in files if _has_key_of(file, roots)]
 
@@ -193,6 +213,13 @@ class Keystore:
             return []
         except (OSError, FrameError, TypeError) as error:
             raise StorageFailed(f"{file} cannot be used: {error}", subject=str(file), remedy="join again") from error
+
+    def readable_chain(self) -> list[ManifestLink]:
+        """Return the stored chain, or an empty one if it is damaged."""
+        try:
+            return self.chain()
+        except StorageFailed:
+            return []
 
     def keep_chain(self, links: Sequence[ManifestLink]) -> None:
         """Store the chain of manifests, which a node that is readmitted needs outside its tables."""
@@ -245,11 +272,16 @@ class Keystore:
                 f"{file} cannot be used: {error}", subject=str(file), remedy="restore it, or join again"
             ) from error
 
+    def revision(self) -> int:
+        """Return the revision of the stored trust, or 0 if that is missing or damaged."""
+        try:
+            return self.trust().revision
+        except StorageFailed:
+            return 0
+
     def keep(self, trust: StoredTrust) -> None:
         """Store `trust`. The stored revision never decreases."""
-        file = self._directory.path / "certificates" / "trust.json"
-        if file.exists():
-            trust = replace(trust, revision=max(trust.revision, self.trust().revision))
+        trust = replace(trust, revision=max(trust.revision, self.revision()))
         rows = {
             peer.node_id: {
                 "name": peer.name,
@@ -290,6 +322,14 @@ def _keys_in(file: Path) -> list[bytes]:
             return [match[0] for match in _PRIVATE_KEY.finditer(content)]
     except FileNotFoundError:
         return []
+
+
+def _is_key(content: bytes) -> bool:
+    try:
+        public_key(content)
+    except Rejected:
+        return False
+    return True
 
 
 def _is_key_of(key: bytes, certificate: bytes) -> bool:

@@ -73,7 +73,7 @@ def stored_step(
     keystore = Keystore(directory, node["cluster_id"], node["node_id"])
     peers = list(keystore.trust().peers.values())
     names = {peer.node_id: peer.label for peer in peers} | {node["node_id"]: me}
-    voters_over_time = [set(link.content().voters) for link in keystore.chain()] or [set(names)]
+    voters_over_time = [set(link.content().voters) for link in keystore.readable_chain()] or [set(names)]
     voters = [name for node_id, name in names.items() if node_id in voters_over_time[-1]]
     # The roles are in the tables, which are not read here. A member that no manifest has named counts as an observer.
     ever_named = set().union(*voters_over_time)

@@ -18,11 +18,11 @@ from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDe
 from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableComparer
 from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.background import UNTIL_WOKEN, Background
-from raftcluster.lifecycle.stopped_host import RECEIPTS
+from raftcluster.lifecycle.examination import Part, read_evidence
 from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.stored_situation import stored_step
 from raftcluster.membership.tables import ClusterTables
-from raftcluster.storage.directory import DataDirectory, damaged, read_object
+from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.sector_file import SectorFile
 
 log = logging.getLogger("raftcluster.node")
@@ -61,8 +61,8 @@ class Exclusions(Background):
         self._replica = replica
         self._record = record
         self._has_app = has_app
-        self._file = SectorFile(directory.path / RECEIPTS)
-        evidence = self._read()
+        self._file = SectorFile(directory.path / Part.RECEIPTS)
+        evidence = read_evidence(directory, facts["cluster_id"])
         if replica.me in evidence.excluded:
             self._stop(evidence.excluded[replica.me], evidence)
         self._saves: deque[tuple[dict[str, Any], Callable[[bool], None]]] = deque()
@@ -140,16 +140,6 @@ class Exclusions(Background):
 
     def _on_disagreement(self, found: Disagreement) -> None:
         self._record("tables-differ", table=found.span.table, members=_sides(found, self._names()))
-
-    def _read(self) -> Evidence:
-        file = self._directory.path / RECEIPTS
-        stored = read_object(file)
-        if stored is None:
-            return Evidence()
-        if (evidence := Evidence.from_value(stored)) is None:
-            raise damaged(file, "it holds no receipts")
-        # `recover` makes a new cluster in the same directory, and the former cluster's evidence does not count there.
-        return evidence if stored.get("cluster_id") == self._facts["cluster_id"] else Evidence()
 
     def _step(self) -> float:
         while self._saves:

@@ -18,13 +18,14 @@ from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.snapshot_fetcher import SnapshotFetcher
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_record
+from raftcluster.lifecycle.examination import has_run
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.node_record import REJOINED, has_mail, mail_field
 from raftcluster.membership.recovery_statement import public_statement
 from raftcluster.membership.tables import ClusterTables
 from raftcluster.migration import is_migration
-from raftcluster.node import startup, time_jump
+from raftcluster.node import time_jump
 from raftcluster.node.arbiter import arbiter_hello
 from raftcluster.node.storage import NodeStorage
 from raftcluster.node.surroundings import Surroundings
@@ -66,7 +67,7 @@ class Replication:
         self._machines = machines
         self._on_entry = surroundings.on_entry
         self._has_rejoined = bool(facts.get(REJOINED))
-        self._record = machine_record.check(directory, machines, storage.log, storage.tables)
+        self._record = machine_record.check(directory, machines, storage.log.load, storage.tables)
         self.machines_hello = machines.hello(checkpoint_features(storage.tables))
         """These fields of the hello name the state machines. They change with a migration."""
 
@@ -106,7 +107,7 @@ class Replication:
                 on_health=on_health,
                 on_checkpoint=self._on_checkpoint,
             ),
-            has_run=startup.has_run(directory),
+            has_run=has_run(directory),
         )
         self.migrator = Migrator(machines, self.replica.applier, storage.tables)
         self._members_revision = -1

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.errors import Refusal
 from raftcluster.lifecycle.backup.offline import check_finished
+from raftcluster.lifecycle.examination import STARTED, has_run
 from raftcluster.membership import creation
 from raftcluster.membership.features import ASSUMED
 from raftcluster.membership.reconciler import check_not_removed
@@ -23,9 +24,6 @@ from raftcluster.storage.log import LogStore
 from raftcluster.transport import mint
 
 log = logging.getLogger("raftcluster.node")
-
-STARTED: Final = "STARTED"
-"""This file in the data directory says that the node has run before, and so must have a log."""
 
 
 def read_facts(directory: DataDirectory) -> dict[str, Any]:
@@ -102,11 +100,6 @@ def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: Clu
     if name == product_name(cluster.product) and name != product_name(facts["product"]):
         facts["product"] = product
         directory.write_node(facts)
-
-
-def has_run(directory: DataDirectory) -> bool:
-    """Return True if a node has been started in this directory before."""
-    return (directory.path / STARTED).exists()
 
 
 def mark_started(directory: DataDirectory, entries: LogStore) -> None:

@@ -10,6 +10,8 @@ from raftcluster.events.catalogue import EventKind
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
+from raftcluster.lifecycle.examination import examine
+from raftcluster.lifecycle.stopped_host import refuse_damaged
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.local import LocalStore
 from raftcluster.storage.log import LogStore
@@ -26,6 +28,8 @@ class NodeStorage:
         outlet: SystemLog,
         event_kinds: Iterable[EventKind],
         undo: ExitStack,
+        *,
+        has_app: bool,
     ) -> None:
         """Open the files, and register their closing with `undo`. Raises `StorageRefusal` or a subclass."""
         self.directory = directory
@@ -34,9 +38,8 @@ class NodeStorage:
         recorder = Recorder(EventLog(directory.events), facts, outlet, kinds=event_kinds)
         self.recorder = undo.enter_context(closing(recorder))
 
-        # The log keeps every entry until the tables have it, so the two must fit together.
-        self.log = undo.enter_context(closing(LogStore(directory.log)))
+        examination = examine(directory)
+        refuse_damaged(directory, facts, examination, has_app=has_app)
+        self.log = undo.enter_context(closing(LogStore(directory.log, stored=examination.log)))
         self.tables = undo.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self.log.written)))
-        self.log.check_end(self.tables.log())
-
         self.local = undo.enter_context(closing(LocalStore(directory.local)))

@@ -107,7 +107,7 @@ class TableChecker:
         try:
             yield {"index": image.index}
             if wanted is None:
-                yield from check_image(image, self._log, self._inspectors, self._rest)
+                yield from check_image(image, self._log.scrub, self._inspectors, self._rest)
             else:
                 yield from _wanted_rows(image, wanted, self._rest)
         finally:
@@ -135,7 +135,7 @@ def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
 
 
 def check_image(
-    image: Image, log: Log, inspectors: Mapping[str, Inspect], rest: Callable[[float], None]
+    image: Image, scrub_log: Callable[[], int], inspectors: Mapping[str, Inspect], rest: Callable[[float], None]
 ) -> Iterator[Value]:
     """The frames after the index: digests of all tables, then the damage. Consumes the image."""
     damage = _Damage()
@@ -168,7 +168,7 @@ def check_image(
                 damage.add(table, None, f"{image.read[table]} rows can be read of {count} that are counted")
     entries = 0
     try:
-        entries = log.scrub()
+        entries = scrub_log()
     except StorageFailed as error:
         damage.add(LOG, None, error.message)
     yield {"entries": entries, "troubles": [list(each) for each in damage.troubles], "more": damage.more}

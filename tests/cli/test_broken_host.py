@@ -154,14 +154,19 @@ def test_a_member_with_damaged_data_is_told_to_rejoin(file: str) -> None:
         assert cluster[2].config.get("kept", consistency="linearizable") == 1
 
 
-def test_a_single_node_with_damaged_tables_is_told_to_restore_a_backup(path: Path) -> None:
+def test_a_single_node_with_damaged_tables_rebuilds_them_while_its_log_is_whole(path: Path) -> None:
+    with Service(path, policy=None, ready_seconds=30) as service:
+        service.node.config.set("kept", 1)
     (path / "tables/data.mdb").write_bytes(bytes(8192))
     fail_to_start(path)
-    start, restore, join = step_of(path)["alternatives"]
+    rebuild, restore, join = step_of(path)["alternatives"]
     assert [each["code"] for each in join["conditions"]] == ["other-host", "complete"]
-    assert [each["code"] for each in start["conditions"]] == ["repaired"]
     assert [each["action"] for each in restore["commands"]] == ["restore"]
     assert restore["loss"]
+    assert rebuild["commands"][0]["text"] == f"move {path}/tables away"
+    (path / "tables").rename(path.with_name("away"))
+    with Service(path, policy=None, ready_seconds=30) as service:
+        assert service.node.config.get("kept", consistency="linearizable") == 1
 
 
 def test_damaged_local_settings_are_set_aside_because_a_rejoin_would_keep_them(tmp_path: Path) -> None:

@@ -229,7 +229,7 @@ def test_a_node_whose_log_is_gone_takes_no_part_any_more(tmp_path: Path) -> None
         node.config.set("a/b", 1)
     for file in (path / "log").iterdir():
         file.unlink()
-    with pytest.raises(StorageFailed, match="join again"):
+    with pytest.raises(StorageFailed, match=r"recover.*which loses"):
         Node.open(path)
 
 
@@ -249,11 +249,11 @@ def test_a_node_whose_newest_segment_is_missing_or_an_older_one_takes_no_part_an
     newest = max((path / "log").glob("*.segment"))
     assert newest not in older
     newest.unlink()
-    with pytest.raises(StorageFailed, match=r"its end is missing.*join again"):
+    with pytest.raises(StorageFailed, match=r"its end is missing.*recover.*which loses"):
         Node.open(path)
     for file, before in older.items():
         file.write_bytes(before)
-    with pytest.raises(StorageFailed, match=r"its end is missing.*join again"):
+    with pytest.raises(StorageFailed, match=r"its end is missing.*recover.*which loses"):
         Node.open(path)
 
 

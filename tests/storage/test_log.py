@@ -18,7 +18,7 @@ import pytest
 from raftcluster.errors import MissingPrivilege, StorageFailed, StorageFull
 from raftcluster.internal import limits
 from raftcluster.storage import segment
-from raftcluster.storage.log import NEXT, LogStore
+from raftcluster.storage.log import NEXT, LogStore, read_log
 from raftcluster.storage.ports import LogImage, Record
 from raftcluster.storage.runs import DEFAULT
 from raftcluster.storage.segment import Replay, SegmentPosition
@@ -477,8 +477,8 @@ def test_a_missing_end_of_the_log_is_detected(tmp_path: Path) -> None:
     log.submit(appends(1, 1))
     log.block()
     assert log.written == 2
-    log.check_end(2)
+    read_log(tmp_path).check(2)
     with pytest.raises(StorageFailed, match="its end is missing: it has 2 frames, and had 3") as caught:
-        log.check_end(3)
+        read_log(tmp_path).check(3)
     assert str(tmp_path) in str(caught.value) and "join again" in caught.value.remedy
     log.close()

@@ -28,13 +28,15 @@ from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.internal.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
 from raftcluster.lifecycle import machine_record
+from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator
 from raftcluster.membership import audit_trail
 from raftcluster.membership.machine import ClusterMachine
 from raftcluster.membership.tables import FACTS, FORMER_PRODUCT, ClusterView
-from raftcluster.storage.directory import DataDirectory
-from raftcluster.storage.log import LogStore
-from raftcluster.storage.ports import Record
+from raftcluster.storage.directory import DataDirectory, read_file
+from raftcluster.storage.former_records import FORMER
+from raftcluster.storage.log import LogStore, segment_files
+from raftcluster.storage.ports import Entry, Record
 from raftcluster.storage.tables import LmdbTableStore
 
 REJOIN: Final = "rejoin.json"
@@ -46,10 +48,11 @@ RECOVER: Final = "recover.json"
 class StoppedNode(Closing):
     """The state of the node in `directory`, which the caller has locked.
 
-    Use it as a context manager, and from one thread. Only `found_cluster` and `reset_log` write.
+    Use it as a context manager, and from one thread. Only `found_cluster` and `reset_log` write. A damaged log
+    counts as far as it can be read. A caller that has examined the directory passes its `examination`.
 
     Raises:
-        StorageFailed: The log or the tables are damaged.
+        StorageFailed: The tables are gone or damaged.
         DataVersion: The program lacks a state machine with which the directory was used, or a feature that its cluster
             has enabled (see `missing_features`).
     """
@@ -60,13 +63,18 @@ class StoppedNode(Closing):
         machines: MachineSet,
         founders: Iterable[str],
         features: Collection[str] | None = None,
+        examination: DirectoryReport | None = None,
     ) -> None:
         self._directory = directory
         self._perishables = machines.perishables
+        self.examination = examination or examine(directory)
+        if self.examination.has_lost_tables:
+            raise self.examination.faults[Part.TABLES]
+        log = self.examination.log
+        kept_frames = 0 if log.damage else log.frames
         with ExitStack() as opened:
-            self._log = opened.enter_context(closing(LogStore(directory.log)))
-            self._store = opened.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: self._log.written)))
-            self._record = machine_record.check(directory, machines, self._log, self._store)
+            self._store = opened.enter_context(closing(LmdbTableStore(directory.tables, log=lambda: kept_frames)))
+            self._record = machine_record.check(directory, machines, lambda: log.image, self._store)
             self._load(machines, founders)
             if missing := machines.missing_features(self.view().enabled, features):
                 raise DataVersion(
@@ -78,9 +86,8 @@ class StoppedNode(Closing):
             opened.pop_all()
 
     def _load(self, machines: MachineSet, founders: Iterable[str]) -> None:
-        image = self._log.load()
-        stored = self._store.anchor()
-        self.anchor = None if stored is None else Anchor.decode(stored[1])
+        image = self.examination.log.image
+        self.anchor = self.examination.anchor
         found = recovery.recover(image, self.anchor)
         self.entries = found.entries
         self.term = max([image.term, *(entry[2] for entry in found.entries[-1:])])
@@ -88,14 +95,8 @@ class StoppedNode(Closing):
         self.commit = found.commit
         self.checkpoint = 0 if self.anchor is None else self.anchor.index
         """The index of the tables on the disk."""
-        self.applier = Applier(machines.running(), self._store, Bounds().ring, self.anchor.stamp if self.anchor else 0)
         tail = [entry for entry in found.entries if entry[1] > max(self.checkpoint, 1)]
-        migrator = Migrator(machines, self.applier, self._store)
-        # On the main thread, Ctrl-C would become the result of a command.
-        with ThreadPool(1, "raftcluster-replay") as apart:
-            for entry in tail:
-                apart.submit(self.applier.apply, entry).result()
-                migrator.on_entry()
+        self.applier = replay(machines, self._store, self.anchor, tail)
         self._last_stamp = self.applier.stamp
         """This is the cluster time of the last entry, even after `set_time`."""
         changes = [change for entry in tail if (change := voter_set.decode(entry[0])) is not None]
@@ -103,7 +104,6 @@ class StoppedNode(Closing):
 
     def close(self) -> None:
         """Idempotent."""
-        self._log.close()
         self._store.close()
 
     @property
@@ -191,8 +191,29 @@ class StoppedNode(Closing):
         assert self.anchor is not None, "the tables hold a state"
         appends: list[Record] = [("append", command, index, term) for command, index, term in self.anchor.entries()]
         term = max(self.term, self.anchor.term)
-        self._log.submit([("reset",), *appends, ("vote", term, None), ("commit", self.anchor.index)])
-        self._log.block()
+        if self.examination.log.damage:
+            self._set_log_aside()
+        with closing(LogStore(self._directory.log)) as log:
+            log.submit([("reset",), *appends, ("vote", term, None), ("commit", self.anchor.index)])
+            log.block()
+
+    def _set_log_aside(self) -> None:
+        """Move the segments to `former/`. The newest goes first, so that an interruption uncovers no later entries."""
+        for file in reversed(segment_files(self._directory.log)):
+            self._directory.write(f"{FORMER}/log/{file.name}", read_file(file))  # The log may have a disk of its own.
+            self._directory.remove(f"{Part.LOG}/{file.name}")
+
+
+def replay(machines: MachineSet, store: LmdbTableStore, anchor: Anchor | None, tail: Iterable[Entry]) -> Applier:
+    """Apply the entries that follow the checkpoint at `anchor` in memory, and return the applier with the result."""
+    applier = Applier(machines.running(), store, Bounds().ring, anchor.stamp if anchor else 0)
+    migrator = Migrator(machines, applier, store)
+    # On the main thread, Ctrl-C would become the result of a command.
+    with ThreadPool(1, "raftcluster-replay") as apart:
+        for entry in tail:
+            apart.submit(applier.apply, entry).result()
+            migrator.on_entry()
+    return applier
 
 
 def check_finished(path: Path) -> None:

@@ -36,9 +36,10 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal.thread_pool import ThreadPool
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
+from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
-from raftcluster.lifecycle.stopped_host import step_instead_of_start
+from raftcluster.lifecycle.stopped_host import refuse_damaged, step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.audit_trail import attributed
@@ -60,7 +61,7 @@ from raftcluster.membership.recovery_statement import (
 from raftcluster.membership.tables import ClusterView
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
-from raftcluster.transport.certificates import certificate_hash
+from raftcluster.transport.certificates import certificate_hash, key_matches
 from raftcluster.transport.connect import dial_untrusted
 
 log = logging.getLogger("raftcluster.backup")
@@ -198,7 +199,7 @@ def preview(
     Raises:
         Rejected: The directory holds no state of a cluster (code `nothing-to-recover`).
         StorageRefusal: A node uses the directory, or it is not a data directory.
-        StorageFailed: The data is damaged.
+        StorageFailed: The tables are gone or damaged. What a damaged log loses is named in `possible_loss`.
         DataVersion: The program lacks a state machine or a feature that the data needs.
     """
     with DataDirectory.open(path) as directory:
@@ -206,7 +207,7 @@ def preview(
         me = node["node_id"]
         chosen = choose_extensions(load_mail, has_mail(node), extensions)
         everything = MachineSet(machines, chosen)
-        with StoppedNode(directory, everything, [node["founder"]], features) as state:
+        with _open(directory, node, everything, features) as state:
             view = state.view()
             facts = _facts(directory, view)
             names = {member.node_id: member.name for member in view.members.values()}
@@ -283,13 +284,25 @@ def recover(
         node = directory.read_node()
         chosen = choose_extensions(load_mail, has_mail(node), extensions)
         everything = MachineSet(machines, chosen)
-        with StoppedNode(directory, everything, [node["founder"]], features) as state:
+        with _open(directory, node, everything, features) as state:
             answering, recovered = _ask_members(directory, state, node)
             if not force and not (directory.path / RECOVER).exists():
                 _check_no_unnoticed_recovery(node, recovered)
             possible_loss = _possible_loss(directory, state, node["node_id"], answering, recovered, chosen)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
             return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
+
+
+def _open(
+    directory: DataDirectory, node: dict[str, Any], machines: MachineSet, features: Sequence[str] | None
+) -> StoppedNode:
+    """Read the node's state. Damage that a recovery cannot get past is refused as at a start."""
+    examination = examine(directory)
+    if examination.has_lost_tables:
+        refuse_damaged(directory, node, examination, has_app=bool(machines.embedded))
+    if fault := examination.faults.get(Part.MACHINES):
+        refuse_damaged(directory, node, replace(examination, faults={Part.MACHINES: fault}))
+    return StoppedNode(directory, machines, [node["founder"]], features, examination)
 
 
 def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
@@ -333,8 +346,8 @@ def _decide(
             subject=name,
             remedy="recover a member, or restore a backup",
         )
-    # A voter that was excluded after a rollback cannot start, and has no other voter to rejoin.
-    if _needed_voters(view, state) == {me} and step_instead_of_start(directory, node) is None:
+    # A voter that is damaged, or was excluded after a rollback, cannot start, and has no other voter to rejoin.
+    if _needed_voters(view, state) == {me} and step_instead_of_start(directory, node, state.examination) is None:
         raise rejected(
             "quorum-not-lost", f"{name} is the only voter: it needs no other member", subject=name, remedy="start it"
         )
@@ -349,7 +362,7 @@ def _decide(
         "cluster_id": str(uuid.uuid4()),
         "former": facts.values(),
         "generation": max([*keystore.on_disk(), state.last_generation]) + 1,
-        "revision": max(view.revision, keystore.trust().revision) + 1,
+        "revision": max(view.revision, keystore.revision()) + 1,
         "removed": sorted(each.name for each in others),
         "observers": sorted(each.name for each in others if each.role == "observer"),
         GIVEN_UP: {} if is_second_cluster else {each.name: [each.host, each.port] for each in others},
@@ -381,7 +394,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
 def _has_certificate(keystore: Keystore) -> bool:
     """False if this node has lost its certificate: then it cannot link with any member, even if they answer."""
     try:
-        keystore.identity(keystore.trust().presented)
+        keystore.check(keystore.trust())
     except RaftclusterError:
         return False
     return True
@@ -389,7 +402,7 @@ def _has_certificate(keystore: Keystore) -> bool:
 
 def _pins_over_time(member: Member, keystore: Keystore) -> list[str]:
     """Return the hexadecimal pins of a member's keys, with the earlier ones that a snapshot of its host may have."""
-    earlier = [link.content().voters.get(member.node_id) for link in keystore.chain()]
+    earlier = [link.content().voters.get(member.node_id) for link in keystore.readable_chain()]
     return sorted({pin.hex() for pin in (*member.pins, *earlier) if pin})
 
 
@@ -412,6 +425,8 @@ def _possible_loss(
     extensions: Sequence[Extension],
 ) -> str:
     losses = [*map(str, _later_changes(answering)), _loss_since_stop(state.view(), state, me)]
+    if (fault := state.examination.data_fault) and not (directory.path / RECOVER).exists():
+        losses.append(f"{fault.message}, so a recovery here loses any change after entry {state.last[0]}")
     losses += [f"{each.name} was recovered already, and this node lacks its later changes" for each in recovered]
     for extension in extensions:
         for kind in extension.recorded_files:
@@ -444,7 +459,7 @@ def _check_quorum_lost(
     voters = _needed_voters(view, state)
     alive = answering.keys() & voters
     if alive and _is_majority(alive | {node["node_id"]}, voters):
-        step = step_instead_of_start(directory, node)
+        step = step_instead_of_start(directory, node, state.examination)
         instead = "start this node instead" if step is None else f"instead, {step.to_remedy()}"
         names = ", ".join(sorted(view.members[each].name for each in alive))
         raise rejected(
@@ -544,6 +559,8 @@ def _carry_out(
     keystore.keep(StoredTrust(revision, generation, (generation,), {}))
     keystore.forget(keystore.on_disk() - {generation})
     (directory.path / GENESIS).unlink(missing_ok=True)
+    if Part.RECEIPTS in state.examination.faults:  # The former cluster's receipts do not count any more.
+        directory.remove(Part.RECEIPTS)
     removed = list(decision["removed"])
     with closing(Recorder(EventLog(directory.events), about, outlet)) as events:
         author, reason = decision["why"]
@@ -591,6 +608,7 @@ def _sign(
     old = Keystore(directory, former.cluster_id, facts.founder)
     try:
         identity = old.identity(old.trust().presented)
+        key_matches(identity.key, identity.certificate)  # This raises if one of them is damaged.
     except RaftclusterError:
         return
     root = keystore.roots([generation])[0]

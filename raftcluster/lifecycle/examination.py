@@ -1,0 +1,141 @@
+"""Examines a data directory, and says what is there and what is missing. This changes nothing.
+
+The start of a node, `status`, `verify --offline`, `rejoin` and `recover` all go by `examine`, so they agree. It reads
+what a start needs anyway, which is the log and a few small files. Only `scrub` reads the rows of the tables.
+`DataDirectory` checks VERSION and node.json, without which a directory is not that of a node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+from raftcluster.consensus.entry_fields import INDEX
+from raftcluster.consensus.receipts import Evidence
+from raftcluster.consensus.recovery import Anchor, check_stores
+from raftcluster.errors import FrameError, StorageFailed
+from raftcluster.lifecycle import machine_record
+from raftcluster.membership.keystore import Keystore
+from raftcluster.storage import disk
+from raftcluster.storage.directory import DataDirectory, damaged, read_object, refusals
+from raftcluster.storage.environment import peek
+from raftcluster.storage.local import VALUES
+from raftcluster.storage.log import StoredLog, read_log
+from raftcluster.storage.tables import read_checkpoint
+
+STARTED: Final = "STARTED"
+"""This file in the data directory says that the node has run before, and so must have a log."""
+
+
+class Part(StrEnum):
+    """A part of a data directory that can be damaged. The value is its path there."""
+
+    TABLES = "tables"
+    LOG = "log"
+    TRUST = "certificates/trust.json"
+    CERTIFICATES = "certificates"
+    RECEIPTS = "receipts.json"
+    MACHINES = machine_record.FILE
+    LOCAL = "local"
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryReport:
+    """What a data directory holds, and what it lacks."""
+
+    log: StoredLog
+    """This is the log, as far as it can be read."""
+    anchor: Anchor | None
+    """The tables end at this place in the log. It is None if they have no checkpoint that can be read."""
+    faults: dict[Part, StorageFailed]
+    """Maps each part that keeps the node from starting to the reason. The gravest comes first."""
+
+    @property
+    def has_lost_tables(self) -> bool:
+        """True if the tables are gone or unreadable, so that not even `recover` can use the directory."""
+        return Part.TABLES in self.faults and self.anchor is None
+
+    @property
+    def has_whole_log(self) -> bool:
+        """True if the log is intact and has never been cut, so that a node can rebuild its tables from it."""
+        entries = self.log.image.entries
+        return Part.LOG not in self.faults and bool(entries) and entries[0][INDEX] == 1
+
+    @property
+    def data_fault(self) -> StorageFailed | None:
+        """The fault by which replicated data is missing, if there is one."""
+        return self.faults.get(Part.TABLES) or self.faults.get(Part.LOG)
+
+
+def examine(directory: DataDirectory) -> DirectoryReport:
+    """Examine a directory that no node uses. The caller need not hold its lock.
+
+    Raises:
+        StorageRefusal, MissingPrivilege: A file cannot be read for another reason than damage.
+    """
+    faults: dict[Part, StorageFailed] = {}
+
+    @contextmanager
+    def examining(part: Part, kind: type[StorageFailed] = StorageFailed) -> Iterator[None]:
+        try:
+            with refusals(directory.path / part):
+                yield
+        except kind as error:
+            if isinstance(error.__cause__, PermissionError):  # A file that this user may not read is not damaged.
+                with refusals(Path(error.subject)):
+                    raise error.__cause__ from None
+            faults[part] = error
+
+    anchor = None
+    log_frames = 0
+    with examining(Part.TABLES, disk.CorruptData):
+        encoded, log_frames = read_checkpoint(directory.tables)
+        try:
+            anchor = None if encoded is None else Anchor.decode(encoded)
+        except FrameError as error:
+            raise disk.corrupt(directory.tables, "its checkpoint cannot be read") from error
+
+    # The log keeps every entry until the tables have it, so the two must fit together.
+    with refusals(directory.log):
+        log = read_log(directory.log)
+    with examining(Part.LOG):
+        log.check(log_frames)
+    if has_run(directory) or log.image.entries:
+        try:
+            check_stores(log.image, anchor)
+        except StorageFailed as error:
+            faults.setdefault(Part(error.subject), error)
+
+    keystore = Keystore(directory, "", "")
+    with examining(Part.TRUST):
+        trust = keystore.trust()
+        with examining(Part.CERTIFICATES):
+            keystore.check(trust)
+    with examining(Part.RECEIPTS):
+        read_evidence(directory, "")
+    with examining(Part.MACHINES):
+        machine_record.read(directory)
+    with examining(Part.LOCAL, disk.CorruptData):
+        peek(directory.local, VALUES, [])
+    return DirectoryReport(log, anchor, {part: faults[part] for part in Part if part in faults})
+
+
+def has_run(directory: DataDirectory) -> bool:
+    """Return True if a node has been started in this directory before."""
+    return (directory.path / STARTED).exists()
+
+
+def read_evidence(directory: DataDirectory, cluster_id: str) -> Evidence:
+    """Return what the rollback detector has saved in this cluster. Raises `StorageFailed` if the file is damaged."""
+    file = directory.path / Part.RECEIPTS
+    stored = read_object(file)
+    if stored is None:
+        return Evidence()
+    if (evidence := Evidence.from_value(stored)) is None:
+        raise damaged(file, "it holds no receipts")
+    # `recover` makes a new cluster in the same directory, and the former cluster's evidence does not count there.
+    return evidence if stored.get("cluster_id") == cluster_id else Evidence()

@@ -1,0 +1,56 @@
+"""The commands keep the rules of `damage.py`. `SEED=1000 CASES=200` tries more generated cases."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from tests.lifecycle.damage import ALL, FULL, Case, Trial, build
+from tests.support.helpers import SEED
+
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+
+Templates = Callable[[int], Path]
+
+KNOWN = {
+    "end of the log": Case(1, "killed", "older", "log"),
+    "log": Case(1, "killed", "empty", "log"),
+    "tables": Case(1, "killed", "empty", "tables"),
+    "short log": Case(1, "killed", "short", "log/*.segment"),
+    "short tables": Case(1, "stopped", "short", "tables/data.mdb"),
+    "key": Case(1, "stopped", "short", "certificates/*/node.key"),
+    "certificates": Case(1, "stopped", "missing", "certificates"),
+    "version": Case(1, "stopped", "empty", "VERSION"),
+    "machines": Case(1, "stopped", "short", "machines.json"),
+    "receipts": Case(2, "stopped", "empty", "receipts.json"),
+    "full disk": Case(1, "stopped", FULL),
+}
+GENERATED = {f"seed {seed}": Case.draw(seed) for seed in range(SEED, SEED + int(os.environ.get("CASES", "3")))}
+CASES = KNOWN | GENERATED
+
+
+@pytest.fixture(scope="module")
+def templates(tmp_path_factory: pytest.TempPathFactory) -> Templates:
+    return cache(lambda size: build(tmp_path_factory.mktemp("template"), size))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_damage_is_named_and_repaired(
+    name: str, templates: Templates, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    case = CASES[name]
+    folder = tmp_path_factory.mktemp("case") / "hosts"  # The path of a socket must be short.
+    Trial(templates(case.size), folder, case).play()
+    shutil.rmtree(folder)
+
+
+def test_the_configuration_is_verified_beyond_the_checkpoint_after_a_crash(templates: Templates) -> None:
+    proof = raftcluster.verify_config(templates(1) / "killed/node0")
+    assert proof.last == ALL
+    assert proof == raftcluster.verify_config(templates(1) / "stopped/node0")
