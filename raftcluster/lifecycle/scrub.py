@@ -107,7 +107,8 @@ def verify_config(path: str | os.PathLike[str]) -> Proof:
             proof = _prove(_ConfigTables(store))
             if proof.bad is None and (tail := _committed_tail(examination, node)):
                 # The configuration depends on no state machine of the program or of its extensions.
-                proof = _prove(replay(MachineSet((), ()), store, examination.anchor, tail).tables(NAME))
+                applier = replay(MachineSet((), ()), store, examination.anchor, tail, migrate=False)
+                proof = _prove(applier.tables(NAME))
             return proof
 
 

@@ -22,6 +22,7 @@ from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.feature_gate import CORE_FEATURES
+from raftcluster.storage.log import NEXT
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
@@ -341,3 +342,20 @@ def test_an_invalid_migration_is_rejected(wrong: dict[str, Any]) -> None:
 def test_two_versions_of_a_machine_need_a_migration(stored: Path) -> None:
     with pytest.raises(Rejected, match=r"two state machines are called 'counter'.*Migration"):
         Node.open(stored / "node0", machines=[Counter(), *AFTER])
+
+
+def test_the_configuration_is_verified_without_the_program_after_a_migration_and_a_crash(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
+        path = cluster.path(0)
+        wait_migrated(restart(cluster, 0, DURING))
+        cluster.stop(0)
+        checkpoint = (path / "tables/data.mdb").read_bytes()
+        config = cluster.start(0, machines=AFTER, timing=Timing(checkpoint=3_600)).config
+        config.set("app/colour", "green", deadline=SECONDS)
+        proof = config.verify()
+        log = shutil.copytree(path / "log", tmp_path / "log", ignore=shutil.ignore_patterns(NEXT))
+    # After a crash, only the log has the last change.
+    (path / "tables/data.mdb").write_bytes(checkpoint)
+    shutil.rmtree(path / "log")
+    log.rename(path / "log")
+    assert raftcluster.verify_config(path) == proof

@@ -204,15 +204,21 @@ class StoppedNode(Closing):
             self._directory.remove(f"{Part.LOG}/{file.name}")
 
 
-def replay(machines: MachineSet, store: LmdbTableStore, anchor: Anchor | None, tail: Iterable[Entry]) -> Applier:
-    """Apply the entries that follow the checkpoint at `anchor` in memory, and return the applier with the result."""
+def replay(
+    machines: MachineSet, store: LmdbTableStore, anchor: Anchor | None, tail: Iterable[Entry], *, migrate: bool = True
+) -> Applier:
+    """Apply the entries that follow the checkpoint at `anchor` in memory, and return the applier with the result.
+
+    A caller that reads only the core's tables turns `migrate` off, and then needs none of the program's state machines.
+    """
     applier = Applier(machines.running(), store, Bounds().ring, anchor.stamp if anchor else 0)
-    migrator = Migrator(machines, applier, store)
+    migrator = Migrator(machines, applier, store) if migrate else None
     # On the main thread, Ctrl-C would become the result of a command.
     with ThreadPool(1, "raftcluster-replay") as apart:
         for entry in tail:
             apart.submit(applier.apply, entry).result()
-            migrator.on_entry()
+            if migrator is not None:
+                migrator.on_entry()
     return applier
 
 
