@@ -9,12 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import ip_address
+from typing import Final
 
 from raftcluster.hosts.addresses import canonical, is_address, is_host
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.discovery.merge import NameLookup
 from raftcluster.hosts.remote.hostkeys import PORT
 from raftcluster.hosts.remote.ssh import Login, Ssh, SshRoute
+
+_ANY_HOST: Final = "any-host.invalid"
+"""This name gets the settings that ssh_config has for all hosts."""
 
 
 def ssh_to(candidate: Candidate, login: Login) -> Ssh:
@@ -32,7 +36,9 @@ def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup:
     own = [word for word in typed if (canonical(word) if is_address(word) else word.lower()) in known]
     names = list(dict.fromkeys([candidate.target, *own]))
     with_credentials = _with_own_credentials(candidate, names, login) if len(names) > 1 else []
-    is_typed_first = bool(with_credentials) and candidate.target not in with_credentials
+    is_typed_first = (
+        bool(with_credentials) and candidate.target not in with_credentials and not _has_own_route(candidate, login)
+    )
     for name in with_credentials if is_typed_first else names:
         named = replace(candidate, ssh_name=name)
         route = ssh_to(named, login).route()
@@ -47,8 +53,15 @@ def _with_own_credentials(candidate: Candidate, names: Sequence[str], login: Log
     def credentials(name: str) -> list[tuple[str, str]]:
         return ssh_to(replace(candidate, ssh_name=name), login).credentials()
 
-    usual = credentials("any-host.invalid")
+    usual = credentials(_ANY_HOST)
     return [name for name in names if credentials(name) != usual]
+
+
+def _has_own_route(candidate: Candidate, login: Login) -> bool:
+    """Return True if ssh_config has another route to the candidate's target than to any host, such as a jump host."""
+    own = ssh_to(replace(candidate, ssh_name=candidate.target), login).route()
+    usual = ssh_to(replace(candidate, ssh_name=_ANY_HOST), login).route()
+    return own != replace(usual, host=candidate.target.lower())
 
 
 def _with_addresses(candidate: Candidate, route: SshRoute, lookup: NameLookup) -> Candidate:

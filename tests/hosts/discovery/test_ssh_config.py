@@ -55,6 +55,7 @@ def found(typed: str) -> Candidate:
         ("Host 192.0.2.*; IdentityFile /key", "192.0.2.1", "192.0.2.1", "mx1.example.org", ("192.0.2.1",)),
         ("Host 192.*; User ann; Host *; Port 2222", "192.0.2.1", "192.0.2.1", "mx1.example.org", ("192.0.2.1",)),
         ("Host mx1.*; IdentityFile /key", "192.0.2.1", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
+        ("Host 192.*; User a; Host mx1.*; Port 2", "192.0.2.1", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
         ("Host *; Port 2222", "192.0.2.1", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
         ("Host mx1.*; HostName 10.0.0.1", "mx1.example.org", "mx1.example.org", "mx1.example.org", ("192.0.2.1",)),
         ("Host tunnel; HostName 127.0.0.1; Port 2222", "tunnel", "tunnel", "tunnel", ()),
