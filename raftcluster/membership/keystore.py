@@ -172,8 +172,9 @@ class Keystore:
             *((number, "root.pem", validity) for number in trust.trusted),
         ]
         for number, name, parse in checks:
+            content = self._read(number, name)
             try:
-                parse(self._read(number, name))
+                parse(content)
             except Rejected as error:
                 raise damaged(self._file(number, name), error.message) from error
 

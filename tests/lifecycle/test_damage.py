@@ -11,6 +11,9 @@ from pathlib import Path
 import pytest
 
 import raftcluster
+from raftcluster.errors import MissingPrivilege
+from raftcluster.lifecycle.examination import examine
+from raftcluster.storage.directory import DataDirectory
 from tests.lifecycle.damage import ALL, FULL, Case, Trial, build
 from tests.support.helpers import SEED
 
@@ -54,3 +57,20 @@ def test_the_configuration_is_verified_beyond_the_checkpoint_after_a_crash(templ
     proof = raftcluster.verify_config(templates(1) / "killed/node0")
     assert proof.last == ALL
     assert proof == raftcluster.verify_config(templates(1) / "stopped/node0")
+
+
+@pytest.mark.parametrize("name", ["node.key", "node.pem", "root.pem", "trust.json", "machines.json"])
+def test_a_file_that_this_user_may_not_read_is_not_damaged(
+    name: str, templates: Templates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = shutil.copytree(templates(1) / "stopped/node0", tmp_path / "node")
+    for each in [path, *path.rglob("*")]:
+        each.chmod(0 if each.name == name else 0o755)
+    monkeypatch.chdir(path)  # The folders above are closed to other users.
+    user = os.geteuid()
+    os.seteuid(user or 65_534)
+    try:
+        with pytest.raises(MissingPrivilege, match=name):
+            examine(DataDirectory.look(Path()))
+    finally:
+        os.seteuid(user)
