@@ -175,7 +175,7 @@ _MEMBERS_AND_QUORUM: Final = (
             without the cluster.
             """,
         remedy="Give that host a faster network or disk, or wait for an hour with less mail.",
-        ends="when a transfer has succeeded",
+        ends="when a transfer has succeeded, or the member has lost its link to the leader",
     ),
     AlarmKind(
         "not-ready",
@@ -227,7 +227,7 @@ _MEMBERS_AND_QUORUM: Final = (
             `recover`. That host may have data that you need, so do not destroy it, but [let it
             rejoin](../cluster/repair.md#if-old-members-return).
             """,
-        ends="when that host no longer answers for another cluster",
+        ends="when that host no longer answers for another cluster, or is no longer expected as a member",
     ),
     AlarmKind(
         "recovered",
@@ -389,8 +389,8 @@ _DISKS_AND_DATA: Final = (
             Some work of the node is not done. The text names the job or the thread, and the node's log has the errors.
 
             * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
-              row, and has not succeeded within 5 s. The alarm ends with its next success, or else a minute
-              after the last failure.
+              row, and has not succeeded within 5 s. The alarm ends with its next success, or else a minute after the
+              last failure. If the configuration is not applied, only a success ends the alarm.
             * **A socket is gone.** The file of the control, group, worker or policy socket was deleted or replaced, and
               the node has been unable to make it again for 5 s. It creates no folder, and takes no path at which
               another program listens. The alarm ends when the node listens there again; it tries every second.
@@ -417,7 +417,7 @@ _DISKS_AND_DATA: Final = (
             write to. The node tries again every minute. If messages are missing, start the hosts that have them, or
             discard those messages.
             """,
-        ends="with the next complete backup",
+        ends="with the next complete backup, or when the schedule is turned off",
     ),
     AlarmKind(
         "diverged",
@@ -651,7 +651,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
         remedy="""
             Look at the other alarms first. Then check that member's log, and the disks and the load of all members.
             """,
-        ends="when the member has stopped answering checks without the cluster",
+        ends="when the cluster decides most checks again, or after 30 s without a check",
     ),
     AlarmKind(
         "checks-late",
@@ -782,7 +782,7 @@ _QUARANTINE: Final = (
             `raftcluster quarantine settings when_full=evict`, which lets the cluster delete the oldest messages to make
             room. If the text says that the disk is nearly full, free space there.
             """,
-        ends="when the quarantine has room again",
+        ends="when the quarantine takes mail again, and is below 90 % of its limits or makes room by eviction",
     ),
     AlarmKind(
         "quarantine-loop",
