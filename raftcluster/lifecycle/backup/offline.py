@@ -8,6 +8,7 @@ of its own, with this node as the only voter. The log is then reset to continue 
 
 from __future__ import annotations
 
+import shlex
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -229,7 +230,7 @@ def check_finished(path: Path) -> None:
             raise StorageRefusal(
                 f"`raftcluster {verb}` was begun in {path} and is not finished",
                 subject=str(path),
-                remedy=f"repeat it: raftcluster -C {path} {verb}",
+                remedy="repeat it: " + shlex.join(["raftcluster", "-C", str(path), verb]),
             )
 
 
