@@ -7,6 +7,7 @@ that waits no longer keeps the desk from saying that its mail never came back.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import suppress
@@ -92,7 +93,7 @@ class History:
             recorded = [count_deferrals(added[entry].record) for entry in deferrals if entry in added]
             mail = DeferredMail(last, attempts=max(len(deferrals) - len(recorded), sum(recorded)))
             if wait.has_passed:
-                yield mail._replace(passed=wait.last)
+                yield mail._replace(passed=min(wait.last, self._linked_retry(last, passed_records)))
                 continue
             is_fully_logged = logged_since <= last.time and last not in added
             end = last.time + SILENCE_SECONDS
@@ -107,6 +108,18 @@ class History:
                 yield mail._replace(waiting=waiting, has_other_pass=bool(next_pass), is_fully_logged=is_fully_logged)
             elif next_pass:
                 yield mail._replace(passed=next_pass)
+
+    def _linked_retry(self, deferral: MailLogEntry, passed_records: list[FoundRecord]) -> float:
+        """Return when a retry has passed that only the records link to `deferral`, as by SPF, or else infinity.
+
+        The record of such a retry has taken over the time of the first attempt.
+        """
+        firsts = {found.record.first for found in passed_records if found.has_client(deferral.client)}
+        linked = [found for found in passed_records if found.record.first in firsts]
+        if len(linked) < 2:
+            return math.inf
+        passes = (entry for entry in self.entries if entry.time > deferral.time and entry.action not in DEFERRALS)
+        return next((each.time for each in passes if any(found.has_client(each.client) for found in linked)), math.inf)
 
     def _is_logged(self, found: FoundRecord) -> bool:
         """Say whether the logs have the record's last attempt, or a later one from its network."""
