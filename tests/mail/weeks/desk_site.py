@@ -53,6 +53,7 @@ class DeskSite:
         self.cluster = cluster
         self.greylist = cluster[0].greylist
         self._instances = count()
+        self._without_log: list[str] = []
         self._loop = running.enter_context(asyncio.Runner())
         self._shown_since = 0
         self._postfix = []
@@ -120,9 +121,20 @@ class DeskSite:
         while part["next"]:
             part = self.desk("waiting", at, address=address, after=part["next"])
             rows += part["mails"]
+        self._without_log = part.get("without_log", [])
         latest = {row["mail"]: row for row in rows}
         shown = [row for row in latest.values() if "recipient" in row and row["time"] >= self._shown_since]
         return sorted(shown, key=lambda row: row["time"], reverse=True)
+
+    def search_all_logs(self, address: str, at: int) -> list[dict[str, Any]]:
+        """Search again while the page names a host that has not answered, as may happen during a renewal."""
+
+        def attempt() -> tuple[list[dict[str, Any]]] | None:
+            rows = self.search(address, at)
+            return None if self._without_log else (rows,)
+
+        (rows,) = eventually(attempt)
+        return rows
 
 
 def pretend_member_address(patch: pytest.MonkeyPatch) -> None:
