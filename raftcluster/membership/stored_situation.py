@@ -13,7 +13,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.launcher import SOME_APP, Launcher
 from raftcluster.internal.steps import Step
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.membership.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.node_record import has_mail

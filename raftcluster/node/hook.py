@@ -6,14 +6,14 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, wait
 from contextlib import suppress
-from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.internal.supervision import allowing_sigpipe
-from raftcluster.internal.waiting.queues import get_within
+from raftcluster.internal.threads import has_result, run_on_thread
 from raftcluster.node.hook_answers import WrongAnswerError
 
 log = logging.getLogger("raftcluster.node")
@@ -21,21 +21,19 @@ log = logging.getLogger("raftcluster.node")
 HOOK_SECONDS: Final = 1.0
 """The node waits this long for a hook. One caller is the alarm monitor, whose reports are the node's sign of life."""
 
-
-class _HookThread(threading.Thread):
-    """Runs one call of a hook."""
+_this_thread: Final = threading.local()
 
 
 def is_in_hook() -> bool:
     """Return True if the caller is a hook of a program's extension."""
-    return isinstance(threading.current_thread(), _HookThread)
+    return getattr(_this_thread, "runs_hook", False)
 
 
 class Hook:
     """Keeps the last answer of a hook, and what is wrong with it. Any thread but the tick thread may use it.
 
     The hook of a program's extension runs on a thread of its own, because it may wait for anything. Once it has been
-    late, nobody waits for it until it has answered in time again. The library's own hooks run on the caller's thread.
+    late, no caller waits for it until it has answered in time again. The library's own hooks run on the caller's thread.
     """
 
     def __init__(self, extension: str, name: str, *, is_built_in: bool) -> None:
@@ -49,8 +47,8 @@ class Hook:
         self._is_late = False
         self._is_closed = False
         self._last_call: Callable[[], Any] = lambda: None
-        self._unawaited: threading.Thread | None = None
-        """The thread of the last call for which nobody waits."""
+        self._unawaited: Future[Any] | None = None
+        """This is the last call that was left to run without a caller that waits for it."""
 
     def ask(self, call: Callable[[], Any]) -> Any:
         """Return the result of `call`, which calls the hook; None if that has failed or is late.
@@ -63,14 +61,14 @@ class Hook:
         if self._is_late:
             self.retry()
             return None
-        results: SimpleQueue[Any] = SimpleQueue()
-        thread = self._begin(lambda: results.put(self._run(call)))
-        try:
-            return get_within(results, HOOK_SECONDS)
-        except Empty:
-            self._unawaited = thread
-            self._note_lateness()
-            return None
+        running = self._begin(lambda: self._run(call))
+        if running is not None:
+            wait([running], HOOK_SECONDS)
+            if has_result(running):
+                return running.result()
+        self._unawaited = running
+        self._note_lateness()
+        return None
 
     def retry(self) -> None:
         """Repeat the last call of a hook that has a trouble, without waiting. So the trouble ends with its cause."""
@@ -79,18 +77,24 @@ class Hook:
             with suppress(Unavailable):
                 self._run(self._last_call)
 
-        if self.trouble and not (self._unawaited is not None and self._unawaited.is_alive()):
+        if self.trouble and (self._unawaited is None or self._unawaited.done()):
             self._unawaited = self._begin(repeat)
 
     def close(self) -> None:
         """Log no more troubles, since a call that still runs may fail only because the node closes."""
         self._is_closed = True
 
-    def _begin(self, work: Callable[[], None]) -> threading.Thread:
-        thread = _HookThread(target=work, name=f"raftcluster-hook-{self._extension}", daemon=True)
-        with suppress(RuntimeError):  # The process may start no more threads. The hook then counts as late.
-            thread.start()
-        return thread
+    def _begin(self, work: Callable[[], Any]) -> Future[Any] | None:
+        """Start `work` on a thread. Return None if the system gives no thread; the hook then counts as late."""
+
+        def run() -> Any:
+            _this_thread.runs_hook = True
+            return work()
+
+        try:
+            return run_on_thread(f"raftcluster-hook-{self._extension}", run)
+        except RuntimeError:
+            return None
 
     def _run(self, call: Callable[[], Any]) -> Any:
         began = time.monotonic()

@@ -62,7 +62,7 @@ from raftcluster.internal.host import Consistency
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.supervision import Supervision
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.internal.waiting.aio import (
     AsyncIteration,
     LoopThread,

@@ -24,7 +24,7 @@ from raftcluster.extension import Extension
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.machine import StateMachine
 from raftcluster.membership import creation
 from raftcluster.migration import Migration

@@ -17,17 +17,14 @@ BY_HAND = [
     ("raftcluster/consensus/snapshot_fetcher.py", "A node that gets no copy has the alarm `catching-up`."),
     ("raftcluster/hosts/remote/passwords.py", ONE_REQUEST),
     ("raftcluster/internal/waiting/call_threads.py", "The task that waits gets the error."),
-    ("raftcluster/internal/reading.py", ONE_REQUEST),
     ("raftcluster/internal/supervision.py", "This makes the supervised threads."),
-    ("raftcluster/internal/thread_pool.py", "Whoever waits for the result gets the error."),
+    ("raftcluster/internal/threads.py", "The future has the error, which its caller raises or logs."),
     ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),
     ("raftcluster/lifecycle/destruction.py", "It closes the node, and the next start finishes its work."),
     ("raftcluster/lifecycle/forming/empty_host.py", ONE_REQUEST),
     ("raftcluster/mail/desk/recent.py", ONE_REQUEST),
-    ("raftcluster/mail/maillog/disk_reading.py", ONE_REQUEST),
     ("raftcluster/mail/maillog/merge.py", ONE_REQUEST),
     ("raftcluster/membership/joining/address_trial.py", ONE_REQUEST),
-    ("raftcluster/node/hook.py", ONE_REQUEST),
     ("raftcluster/node/overview.py", ONE_REQUEST),
     ("raftcluster/server/call_server.py", ONE_REQUEST),
     ("raftcluster/verification/verifier.py", ONE_REQUEST),
@@ -60,4 +57,6 @@ def test_every_thread_is_supervised_or_has_a_reason() -> None:
             source = (checkout.ROOT / path).read_text()
             if any(name in source for name in MAKERS):
                 found += [str(path) for node in ast.walk(ast.parse(source)) if makes_thread(node)]
-    assert sorted(found) == sorted(path for path, _ in BY_HAND), "use Background, or SupervisedPart.new_thread"
+    assert sorted(found) == sorted(path for path, _ in BY_HAND), (
+        "use Background, SupervisedPart.new_thread or run_on_thread"
+    )

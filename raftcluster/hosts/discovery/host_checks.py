@@ -17,7 +17,7 @@ from raftcluster.hosts.discovery.named_hosts import BadHost
 from raftcluster.hosts.remote.facts import STANDALONE, HostFacts, query
 from raftcluster.hosts.remote.shell import Shell
 from raftcluster.internal import limits
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 
 WORKERS: Final = 16
 

@@ -1,6 +1,7 @@
 """Runs a blocking call for a task, on a thread of the library.
 
-The event loop's executor is not used, because the program may have filled it with work of its own.
+The event loop's executor is not used, because the program may have filled it with work of its own. Nor is
+`internal.threads`: these calls are the program's, so they run in its context, and its exit waits for them.
 """
 
 from __future__ import annotations

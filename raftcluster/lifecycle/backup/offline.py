@@ -25,7 +25,7 @@ from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.internal.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
 from raftcluster.lifecycle import machine_record

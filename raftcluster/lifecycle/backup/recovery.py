@@ -34,7 +34,7 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet

@@ -8,6 +8,7 @@ acts only on mail that has arrived.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import json
 import logging
@@ -21,7 +22,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from raftcluster.internal.reading import Reading
+from raftcluster.internal.threads import run_on_thread
 from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
@@ -125,7 +126,8 @@ class Desk:
             raise Unavailable("The help desk is busy. Try again in a moment.")
         self._running += 1
         try:
-            return json.dumps(await Reading(partial(self.calls[name], author, **arguments), 0).get())
+            call = run_on_thread("raftcluster-desk", self.calls[name], author, **arguments)
+            return json.dumps(await asyncio.wrap_future(call))
         except Declined:
             raise
         except RaftclusterError as error:

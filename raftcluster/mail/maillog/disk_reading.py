@@ -5,7 +5,10 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import wait
 from typing import Final, Generic, TypeVar
+
+from raftcluster.internal.threads import log_error, run_on_thread
 
 DISK_READ_SECONDS: Final = 0.5
 """A status waits this long for the disk."""
@@ -28,13 +31,13 @@ class DiskReading(Generic[T]):
         """Return the value. This waits at most twice `DISK_READ_SECONDS`."""
         if self._reading.acquire(timeout=max(0.0, self._until - time.monotonic())):
             self._until = time.monotonic() + DISK_READ_SECONDS
-            thread = threading.Thread(target=self._run, name="raftcluster-alarms-reading", daemon=True)
             try:
-                thread.start()
+                reading = run_on_thread("raftcluster-alarms-reading", self._run)
             except RuntimeError:  # The process may start no more threads.
                 self._run()
             else:
-                thread.join(DISK_READ_SECONDS)
+                reading.add_done_callback(log_error)
+                wait([reading], DISK_READ_SECONDS)
         return self._value
 
     def _run(self) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, look_up, read_configuration
 from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, refused_clients, relaying, unserved

@@ -31,7 +31,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.supervision import SupervisedPart, Supervision
-from raftcluster.internal.thread_pool import ThreadPool
+from raftcluster.internal.threads import ThreadPool
 from raftcluster.internal.waiting.aio import watch_loop
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope

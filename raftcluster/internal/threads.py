@@ -1,0 +1,109 @@
+"""Runs a function on another thread, and gives its result or its error as a `concurrent.futures.Future`.
+
+`run_on_thread` is for one call that may hang, and `ThreadPool` for many calls on a limited number of threads.
+
+Python's own pool cannot do this job. It waits at the program's exit for a call that hangs. And a program may run its
+node on another thread, and let the main thread return: from then on that pool takes no work, and cannot even be
+imported. The default executor of an event loop is such a pool.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from contextvars import Context
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, ParamSpec, TypeVar
+
+log = logging.getLogger("raftcluster.node")
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def run_on_thread(name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
+    """Call `function` on a new daemon thread of this name. The call cannot be cancelled.
+
+    Raises `RuntimeError` if the system gives no thread.
+    """
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+    _start_thread(name, partial(_complete, future, partial(function, *arguments, **named)))
+    return future
+
+
+def has_result(future: Future[Any]) -> bool:
+    """Return True if the call has returned, and False if it still runs or has raised an error."""
+    return future.done() and future.exception() is None
+
+
+def log_error(future: Future[Any]) -> None:
+    """Log the error of a finished call. Give this to `add_done_callback` if no caller would raise that error."""
+    if (error := future.exception()) is not None:
+        log.error("a call on another thread has ended with %s", type(error).__name__, exc_info=error)
+
+
+class ThreadPool(Executor):
+    """Runs functions on up to `size` daemon threads, which start when they are needed. One thread may submit them."""
+
+    def __init__(self, size: int, name: str) -> None:
+        self._size = size
+        self._name = name
+        self._threads: list[threading.Thread] = []
+        self._unfinished: set[Future[Any]] = set()
+        self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        """A None ends the thread that takes it."""
+
+    def submit(self, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
+        """Have a thread call `function`. Raises `RuntimeError` if the pool has no thread, and the system gives none."""
+        if len(self._threads) < min(self._size, len(self._unfinished) + 1):
+            self._add_thread()
+        future: Future[T] = Future()
+        self._unfinished.add(future)
+        self._work.put(partial(self._run, future, partial(function, *arguments, **named)))
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """End the threads once they have done the submitted work."""
+        if cancel_futures:
+            for future in self._unfinished.copy():
+                future.cancel()
+        for _ in self._threads:
+            self._work.put(None)
+        if wait:
+            for thread in self._threads:
+                thread.join()
+
+    def _add_thread(self) -> None:
+        try:
+            self._threads.append(_start_thread(self._name, self._serve))
+        except RuntimeError:
+            if not self._threads:
+                raise
+
+    def _serve(self) -> None:
+        while work := self._work.get():
+            work()
+            del work  # An idle thread must not keep large arguments alive.
+
+    def _run(self, future: Future[T], call: Callable[[], T]) -> None:
+        if future.set_running_or_notify_cancel():
+            _complete(future, call)
+        self._unfinished.discard(future)
+
+
+def _start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
+    # From Python 3.14 on a thread may inherit its starter's context, and with it the ids of `once`.
+    thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+def _complete(future: Future[T], call: Callable[[], T]) -> None:
+    try:
+        future.set_result(call())
+    except BaseException as error:  # noqa: BLE001 - The thread that waits for the future raises it.
+        future.set_exception(error)
