@@ -5,13 +5,13 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Collection
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
 from raftcluster.consensus.receipts import Receipt
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal import round_trips
+from raftcluster.internal import fan_out, round_trips
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.extensions import Extensions
 from raftcluster.status import ClusterOverview, NodeStatus, OverviewRow, Presence
@@ -100,28 +100,19 @@ class Overview:
     def _collect(self, peers: list[str], seconds: float) -> dict[str, _Answer]:
         """Ask these peers at the same time, and return the answers that arrive within `seconds`."""
         with self._lock:
-            questions = {peer: self._question(peer) for peer in peers}
+            questions = {peer: each for peer, each in self._questions.items() if peer in peers and not each.done()}
+            unasked = [peer for peer in peers if peer not in questions]
+            questions |= fan_out.start_questions("raftcluster-overview", self._ask, unasked)
             self._questions = questions
-        wait(questions.values(), seconds)
-        results = {peer: question.result() for peer, question in questions.items() if question.done()}
-        return {peer: answer for peer, answer in results.items() if answer}
+        answers = dict(fan_out.answers_within(questions, seconds))
+        return {peer: answer for peer in peers if (answer := answers.get(peer))}
 
-    def _question(self, peer: str) -> Future[_Answer | None]:
-        """Return the open question to a peer. If there is none, ask a new one."""
-        question = self._questions.get(peer)
-        if question is None or question.done():
-            question = Future()
-            threading.Thread(target=self._ask, args=(peer, question), name="raftcluster-overview", daemon=True).start()
-        return question
-
-    def _ask(self, peer: str, question: Future[_Answer | None]) -> None:
-        answer = None
-        try:
-            with suppress(RaftclusterError), closing(self._mesh.open_stream(peer, STATUS)) as stream:
-                stream.send({})
-                answer = stream.receive()
-        finally:
-            question.set_result(answer)
+    def _ask(self, peer: str) -> _Answer | None:
+        answer: _Answer | None = None
+        with suppress(RaftclusterError), closing(self._mesh.open_stream(peer, STATUS)) as stream:
+            stream.send({})
+            answer = stream.receive()
+        return answer
 
 
 def _is_catching_up(row: OverviewRow) -> bool:

@@ -17,7 +17,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from raftcluster.internal import limits
+from raftcluster.internal import fan_out, limits
 from raftcluster.storage.ports import TABLE_NAME
 from raftcluster.transport.ports import MessageStream
 from raftcluster.verification.answer import Answer, KeyRange
@@ -162,9 +162,7 @@ class _Round:
     def run(self) -> Iterator[str]:
         """Progress texts, until all members have answered, the time is over, or no answer advances any more."""
         try:
-            for name in self._members:
-                thread_name = f"raftcluster-verify-{name}"
-                threading.Thread(target=self._read, args=(name,), name=thread_name, daemon=True).start()
+            fan_out.start_questions("raftcluster-verify", self._read, self._members)
             arm_end = min(self._end, time.monotonic() + VERIFY_ARM_SECONDS)
             self._wait(lambda: len(self._armed | self.silent.keys()) == len(self._members), arm_end)
             self._give_up(self._members.keys() - self._armed, "it was not ready in time")

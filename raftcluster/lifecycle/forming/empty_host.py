@@ -7,13 +7,11 @@ import math
 import os
 import random
 import secrets
-import threading
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import (
@@ -28,8 +26,7 @@ from raftcluster.errors import (
 from raftcluster.hosts.addresses import is_address
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
-from raftcluster.internal import limits
-from raftcluster.internal.waiting.queues import get_within
+from raftcluster.internal import fan_out, limits
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
@@ -251,21 +248,14 @@ class EmptyHost:
                 yield name, answer
 
     def _ask_all(self, names: Collection[str], seconds: float) -> Iterator[tuple[str, FormingAnswer]]:
-        """Ask these hosts at once, and yield the answers that arrive within about `seconds`."""
-        answers: SimpleQueue[tuple[str, FormingAnswer]] = SimpleQueue()
+        """Ask these hosts at once, and yield their answers as they arrive within `seconds`."""
+        questions = fan_out.start_questions("raftcluster-forming", lambda name: self._ask(name, self._question), names)
         missing = set(names)
-        end = time.monotonic() + seconds
-
-        def ask(name: str) -> None:
-            answers.put((name, self._ask(name, self._question)))
-
-        for name in missing:
-            threading.Thread(target=ask, args=(name,), name="raftcluster-forming", daemon=True).start()
-        while missing and time.monotonic() < end and not self._is_stopped():
-            with suppress(Empty):
-                name, answer = get_within(answers, limits.FORMING_SECONDS)
-                missing.remove(name)
-                yield name, answer
+        for name, answer in fan_out.answers_within(questions, seconds, self._is_stopped):
+            missing.remove(name)
+            yield name, answer
+        for name in missing:  # This host must not found a cluster without knowing that the others are empty.
+            yield name, FormingAnswer(WAIT, "it has not answered")
 
     def _ask(self, name: str, question: Question) -> FormingAnswer:
         try:

@@ -8,14 +8,12 @@ kind are asked.
 from __future__ import annotations
 
 import math
-import threading
-import time
 from contextlib import closing
 from typing import Final
 
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.extension import NodeContext
-from raftcluster.internal import round_trips
+from raftcluster.internal import fan_out, round_trips
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.log_search import LogSearch, LogStep
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, to_bytes
@@ -60,25 +58,18 @@ class RecentMail:
 
         A member that cannot search has None, and one that is late is left out.
         """
+        stops = stops.copy()  # A late question may still read this after the caller has changed its own.
         ids = {name: member for name, member in self.members().items() if name in stops}
-        steps: dict[str, LogStep | None] = {}
 
-        def ask(name: str, stop: LogPosition) -> None:
+        def ask(name: str) -> LogStep | None:
             try:
-                steps[name] = self._ask(ids[name], search, stop) if name in ids else None
+                return self._ask(ids[name], search, stops[name]) if name in ids else None
             except RaftclusterError:
-                steps[name] = None
+                return None
 
         lines = [link.line_round_trip for member, link in self._links.links().items() if member in ids.values()]
-        end = time.monotonic() + round_trips.for_new_streams(DESK_MEMBER_SECONDS, lines)
-        threads = [
-            threading.Thread(target=ask, args=each, name="raftcluster-desk", daemon=True) for each in stops.items()
-        ]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(max(0.0, end - time.monotonic()))
-        return steps.copy()  # A late answer must not change the result.
+        seconds = round_trips.for_new_streams(DESK_MEMBER_SECONDS, lines)
+        return fan_out.ask_all("raftcluster-desk", ask, stops, seconds)
 
     def _ask(self, member: str, search: AddressSearch, stop: LogPosition) -> LogStep:
         if member == self._node.id:

@@ -13,7 +13,6 @@ the address.
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,7 +21,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
-from raftcluster.internal import limits
+from raftcluster.internal import fan_out, limits
 from raftcluster.internal.arguments import to_address
 from raftcluster.membership.joining.join_protocol import field
 from raftcluster.membership.records import Member, rejected
@@ -143,14 +142,12 @@ def _peer(stream: Stream) -> Address:
 
 
 def _try_all(addresses: Sequence[Address], peer: Address, origin: str = "", *, is_listening: bool = True) -> list[str]:
-    """Return the finding for each address. `peer` is the other end of the stream.
-
-    Each address gets a thread of its own, because a look-up cannot be interrupted.
-    """
+    """Return the finding for each address. `peer` is the other end of the stream."""
     findings = [UNKNOWN] * len(addresses)
     is_same_host = sockets.is_local(peer[0])
 
-    def attempt(position: int, host: str, port: int) -> None:
+    def attempt(position: int) -> None:
+        host, port = addresses[position]
         # A loopback address leads to the other node only if both are on one host.
         targets = [(ip, port) for ip in sockets.addresses(host) if is_same_host or not ip_address(ip).is_loopback]
         if not targets:
@@ -160,15 +157,7 @@ def _try_all(addresses: Sequence[Address], peer: Address, origin: str = "", *, i
         if peer in targets or (is_listening and any(_is_open(target, origin) for target in targets)):
             findings[position] = ANSWERS
 
-    threads = [
-        threading.Thread(target=attempt, args=(position, *address), name="raftcluster-trial", daemon=True)
-        for position, address in enumerate(addresses)
-    ]
-    for thread in threads:
-        thread.start()
-    end = time.monotonic() + TRIAL_SECONDS
-    for thread in threads:
-        thread.join(max(0.0, end - time.monotonic()))
+    fan_out.ask_all("raftcluster-trial", attempt, range(len(addresses)), TRIAL_SECONDS)
     # The result is a copy, because a thread that is late may still write its finding.
     return list(findings)
 
