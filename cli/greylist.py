@@ -34,6 +34,7 @@ from raftcluster.cli.greylist_move_in import move_in
 from raftcluster.cli.greylist_report import report
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 from raftcluster.internal.arguments import to_switch
+from raftcluster.internal.duty_cycle import rest_after
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
@@ -41,8 +42,10 @@ _LOOK_AT = 1_000_000
 """One call of `list` looks at this many triplets, so that it ends long before its time-out, and with the command."""
 _EXPORT_LINES = 1_000
 """`export` writes this many lines at once."""
-_REST = 2.0  # times the duration of a page, so that the node is free for most checks
-_REST_SECONDS = 0.15  # at most, between two pages of a list
+_LIST_SHARE = 1 / 3
+"""The pages of `list` take this share of the time, so that the node is free for most checks."""
+_LONGEST_REST_SECONDS = 0.15
+"""No rest between two pages is longer than this."""
 
 selection_options = options(
     click.option("--client", type=to_client, metavar="TEXT", help="Address or network, as in 192.0.2.0/24."),
@@ -170,7 +173,7 @@ def list_(limit: int | None, **selection: Any) -> None:
         start = time.monotonic()
         shown = control().greylist.records.show(after=after, look_at=_LOOK_AT, **selection)
         if shown["next"]:  # A page is work for the node, which most checks should not meet.
-            time.sleep(min(_REST * (time.monotonic() - start), _REST_SECONDS))
+            time.sleep(rest_after(time.monotonic() - start, _LIST_SHARE, _LONGEST_REST_SECONDS))
         return shown
 
     found = pages(page, "records")

@@ -10,6 +10,8 @@ import resource
 import time
 from typing import Final, NamedTuple
 
+from raftcluster.internal.duty_cycle import rest_after
+
 TIME_SHARE: Final = 1 / 3
 READS_PER_SECOND: Final = 1_000
 BYTES_PER_SECOND: Final = 40_000_000
@@ -47,9 +49,9 @@ class WarmUpPace:
             self._log_frames = log_frames
             self._idle_at = after.time + IDLE_SECONDS
         elapsed = after.time - before.time
-        seconds = elapsed / IDLE_TIME_SHARE
+        seconds = elapsed + rest_after(elapsed, IDLE_TIME_SHARE)
         if after.time < self._idle_at:
             for_reads = (after.reads - before.reads) / READS_PER_SECOND
             for_bytes = (after.bytes - before.bytes) / BYTES_PER_SECOND
-            seconds = max(elapsed / TIME_SHARE, for_reads, for_bytes)
+            seconds = max(elapsed + rest_after(elapsed, TIME_SHARE), for_reads, for_bytes)
         self.due_at = before.time + seconds

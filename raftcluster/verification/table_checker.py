@@ -20,6 +20,7 @@ from raftcluster.codec import Value
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import RaftclusterError, StorageFailed, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.duty_cycle import rest_after
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.machine import Inspectable, StateMachine
 from raftcluster.storage.digest import Ranges
@@ -208,7 +209,7 @@ def _paced(image: Image, rest: Callable[[float], None]) -> Iterator[tuple[str, l
         now = time.monotonic()
         work = time.thread_time() - used
         used += work
-        due = max(due + work / VERIFY_SHARE, now - _CREDIT_SECONDS)
+        due = max(due + work + rest_after(work, VERIFY_SHARE), now - _CREDIT_SECONDS)
         rest(max(0.0, due - now))
 
 

@@ -22,13 +22,13 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.internal.duty_cycle import DutyCycle
 from raftcluster.internal.threads import run_on_thread
 from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
 from raftcluster.mail.desk.mail_search import MailSearch, SearchCursor, UnfinishedSearches
 from raftcluster.mail.desk.recent import RecentMail
-from raftcluster.mail.desk.turns import Turns
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE, Quarantine
@@ -103,7 +103,7 @@ class Desk:
         self._running = 0
         self._recent = recent
         self._unfinished = UnfinishedSearches()
-        self._turns = Turns(DESK_SEARCH_SHARE, time.monotonic)
+        self._duty_cycle = DutyCycle(DESK_SEARCH_SHARE, time.monotonic)
         self.calls: dict[str, Callable[..., Row]] = {
             "session": lambda author: {"cluster": status()["cluster"], "name": author},
             "waiting": self._waiting,
@@ -144,13 +144,13 @@ class Desk:
         unread = 0
         end = time.monotonic() + DESK_SEARCH_SECONDS
         while True:
-            with self._turns.take():
+            with self._duty_cycle.step():
                 part = step(after)
             mails += part.rows
             unread += part.unread
             after = part.next
             if not after:
-                self._turns.skip_rest()
+                self._duty_cycle.skip_rest()
             if not after or len(mails) >= DESK_ROWS or time.monotonic() >= end:
                 return _Part(mails, after, part.progress, unread)
 

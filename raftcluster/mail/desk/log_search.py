@@ -6,8 +6,8 @@ import time
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected, Unavailable
+from raftcluster.internal.duty_cycle import DutyCycle
 from raftcluster.mail.desk.address_search import AddressSearch
-from raftcluster.mail.desk.turns import Turns
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.settings import Settings
@@ -43,7 +43,7 @@ class LogSearch:
         self._maillog = maillog
         self._greylist = greylist
         # A wait for these files holds up no check, so it earns no rest.
-        self._turns = Turns(DESK_LOG_SHARE, time.thread_time)
+        self._duty_cycle = DutyCycle(DESK_LOG_SHARE, time.thread_time)
 
     def step(self, search: AddressSearch, stop: LogPosition) -> LogStep:
         """Search the entries before `stop` for a moment. Raises `Unavailable` if there is no log to read."""
@@ -62,7 +62,7 @@ class LogSearch:
         size = 0
         since = 0.0 if stop == END else time.time()  # This stands if there is nothing left to read.
         for begin, block in blocks_before(self._maillog.folder, stop):
-            with self._turns.take():
+            with self._duty_cycle.step():
                 for offset, line in search.candidate_lines(block):
                     if (entry := parse(line)) and (key := _matching_key(search, settings, entry)):
                         if size >= DESK_LOG_BYTES:

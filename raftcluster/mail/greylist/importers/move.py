@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
+from raftcluster.internal.duty_cycle import rest_after
 from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.rows import InventoryRows
@@ -31,10 +32,10 @@ from raftcluster.mail.greylist.machine.settings import NAMES, Settings
 from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
-_PAUSE_FACTOR: Final = 1.5
-"""After each command the move pauses for this multiple of its duration, so that most checks are not held up."""
-_LONGEST_PAUSE_SECONDS: Final = 0.15
-"""No pause is longer than this, because a slower command has mostly waited for the network or the disk."""
+_MOVE_SHARE: Final = 0.4
+"""The commands of a move take this share of the time, so that most checks are not held up."""
+_LONGEST_REST_SECONDS: Final = 0.15
+"""No rest is longer than this, because a slower command has mostly waited for the network or the disk."""
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
@@ -153,11 +154,11 @@ def _file_errors() -> Iterator[None]:
         raise Refusal(f"{place}: {error.strerror or error}", subject=place, remedy=remedy) from error
 
 
-def _put_and_pause(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
+def _put_and_rest(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
     """Make the call, then leave the nodes to their checks for a while."""
     start = time.monotonic()
     counts = put(*arguments)
-    time.sleep(min(_PAUSE_FACTOR * (time.monotonic() - start), _LONGEST_PAUSE_SECONDS))
+    time.sleep(rest_after(time.monotonic() - start, _MOVE_SHARE, _LONGEST_REST_SECONDS))
     return counts
 
 
@@ -209,10 +210,10 @@ class _Move:
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighbouring keys share pages of the table, and neighbouring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
-        forgotten = put_all(chain.from_iterable(records), partial(_put_and_pause, api.put), why)["forgotten"]
+        forgotten = put_all(chain.from_iterable(records), partial(_put_and_rest, api.put), why)["forgotten"]
         clients = rows.clients.rows()
         while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
-            forgotten += _put_and_pause(api.put_clients, batch)[2]
+            forgotten += _put_and_rest(api.put_clients, batch)[2]
         return forgotten
 
     def take_lists(self) -> list[dict[str, Value]]:

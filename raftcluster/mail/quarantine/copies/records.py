@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from raftcluster.internal.duty_cycle import rest_after
 from raftcluster.internal.host import Host
 from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
@@ -26,10 +27,10 @@ _IDS: Final = 1_000
 """This many ids are compared in one read on the tick thread."""
 _LIKELY_IDS: Final = 100
 """This many ids are looked at in each of the likely places."""
-_PAUSE_FACTOR: Final = 100
-"""After a comparison of all ids, the next one waits this many times the processor time that it has taken."""
-_SHORT_PAUSE_FACTOR: Final = 3
-"""This takes the place of `_PAUSE_FACTOR` when a change is known to be missed."""
+_COMPARISON_SHARE: Final = 1 / 101
+"""The comparisons of all ids take this share of a core: each rests a hundred times as long as it has worked."""
+_URGENT_SHARE: Final = 1 / 4
+"""They take this share when a change is known to be missed."""
 
 OnChange = Callable[[Sequence[str], Sequence[str]], None]
 """Gets the ids of records that have come, and of those that have gone. If it raises, it gets them again later."""
@@ -69,8 +70,8 @@ class RecordIds:
         """Report the changes since the last call. Raises `Unavailable`."""
         # A second look finds what has changed during the first one.
         is_complete = self._look_at_likely_places() or self._look_at_likely_places()
-        pause = self._comparison_seconds * (_PAUSE_FACTOR if is_complete else _SHORT_PAUSE_FACTOR)
-        if (self._has_changed or not is_complete) and time.monotonic() >= self._compared_at + pause:
+        rest = rest_after(self._comparison_seconds, _COMPARISON_SHARE if is_complete else _URGENT_SHARE)
+        if (self._has_changed or not is_complete) and time.monotonic() >= self._compared_at + rest:
             self.compare_all()
 
     def compare_all(self) -> None:
