@@ -33,7 +33,8 @@ class Hook:
     """Keeps the last answer of a hook, and what is wrong with it. Any thread but the tick thread may use it.
 
     The hook of a program's extension runs on a thread of its own, because it may wait for anything. Once it has been
-    late, no caller waits for it until it has answered in time again. The library's own hooks run on the caller's thread.
+    late, no caller waits for it until it has answered in time again. The library's own hooks run on the caller's
+    thread.
     """
 
     def __init__(self, extension: str, name: str, *, is_built_in: bool) -> None:

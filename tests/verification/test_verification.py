@@ -195,7 +195,7 @@ def test_without_threads_for_all_members_all_requests_end() -> None:
     verifier = Verifier("n2", Trio().checkers["n2"], lambda: members, lambda peer: silent, lambda mark, seconds: None)
     with no_more_threads(left=1), pytest.raises(RuntimeError):
         list(verifier.steps(60.0))
-    eventually(lambda: not [each for each in threading.enumerate() if each.name == "raftcluster-verify-mx1"])
+    eventually(lambda: not [each for each in threading.enumerate() if each.name == "raftcluster-verify"])
 
 
 def test_an_ending_check_does_not_disturb_another() -> None:
