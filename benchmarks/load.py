@@ -160,9 +160,10 @@ def _expect(callers: Sequence[Child], word: str, seconds: float) -> None:
 @contextmanager
 def _profiled(command: str, servers: Sequence[Child]) -> Iterator[None]:
     with ExitStack() as running:
-        for server in servers if command else ():
-            words = shlex.split(command.format(pid=server.process.pid, name=server.name))
-            running.callback(running.enter_context(subprocess.Popen(words)).send_signal, signal.SIGINT)
+        if command:
+            for server in servers:
+                words = shlex.split(command.format(pid=server.process.pid, name=server.name))
+                running.callback(running.enter_context(subprocess.Popen(words)).send_signal, signal.SIGINT)
         yield
 
 

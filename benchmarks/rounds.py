@@ -47,7 +47,8 @@ def measure(cases: Sequence[Case], rounds: int, window: Window, directory: Path)
     """
     turns = [(case, _fastest(case, window, directory)) for case in cases]
     for number in range(rounds):
-        for case, layout in turns[::-1] if number % 2 else turns:
+        ordered = turns[::-1] if number % 2 else turns
+        for case, layout in ordered:
             yield case, _sample(layout, replace(window, in_flight=case.in_flight, seconds=case.seconds), directory)
 
 

@@ -123,7 +123,8 @@ def _sorted_out(app: str, named: object) -> dict[str, Any]:
     """Return the arguments for one class or instance, or for a list of them."""
     machines = []
     extensions = []
-    for part in named if isinstance(named, list | tuple) else [named]:
+    parts = named if isinstance(named, list | tuple) else [named]
+    for part in parts:
         if not _is_part(part):
             raise _unusable(app, part)
         instance = _instance(app, part) if inspect.isclass(part) else part

@@ -287,7 +287,8 @@ def read_token() -> str:
         content += piece
         # In UTF-16 a piece can end in the middle of the line end.
         lines = to_text(content).replace("\ufffd", "").split("\n")
-        for line in lines[:-1] if piece else lines:
+        complete_lines = lines[:-1] if piece else lines
+        for line in complete_lines:
             if token := line.partition("#")[0].strip():
                 return token
         if not piece:

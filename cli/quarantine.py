@@ -46,7 +46,8 @@ def list_(newest: int | None, **terms: Any) -> None:
     shows what a filter has written into the message's header.
     """
     found = find_messages({name: value for name, value in terms.items() if value not in (None, "")}, newest)
-    output.result([_readable(each) for each in (found if newest else reversed(found))], show_messages)
+    ordered = found if newest else reversed(found)
+    output.result([_readable(each) for each in ordered], show_messages)
 
 
 @quarantine.command()

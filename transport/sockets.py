@@ -172,7 +172,9 @@ def origins(host: str, target: str) -> list[str]:
     The address "" leaves the choice to the kernel.
     """
     remote = ip_address(target)
-    for each in addresses(host) if host else ():
+    if not host:
+        return [""]
+    for each in addresses(host):
         local = ip_address(each)
         if local.version == remote.version and local.is_loopback == remote.is_loopback and not local.is_unspecified:
             return [""] if each == source(target) else [each, ""]

@@ -89,7 +89,9 @@ def for_older_node(minor: int, call: str, arguments: Value) -> Value:
         is_lacking = minor < added.minor
         if is_lacking and call in added.calls:
             raise NodeTooOld(f"{call} needs a node of release {added.release}", subject=call, remedy=RESTART_NODE)
-        for name in added.arguments.get(call, ()) if isinstance(arguments, dict) else ():
+        if not isinstance(arguments, dict):
+            continue
+        for name in added.arguments.get(call, ()):
             if not arguments.get(name) or (is_lacking and name in _DISPENSABLE):
                 arguments = {other: value for other, value in arguments.items() if other != name}
             elif is_lacking:

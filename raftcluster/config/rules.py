@@ -217,11 +217,13 @@ def _count(value: Value, items: int, depth: int, above: set[int]) -> int:
             raise CyclicValue("the value contains itself", subject="value")
         if depth == 1:
             raise Rejected("the value is nested too deeply", subject="value")
-        for name in value if isinstance(value, dict) else ():
-            if type(name) is not str:
-                raise Rejected(f"a dict's keys are text, not {name!a:.40}", subject="value")
+        if isinstance(value, dict):
+            for name in value:
+                if type(name) is not str:
+                    raise Rejected(f"a dict's keys are text, not {name!a:.40}", subject="value")
         above.add(id(value))
-        for item in value.values() if isinstance(value, dict) else value:
+        children = value.values() if isinstance(value, dict) else value
+        for item in children:
             items = _count(item, items, depth - 1, above)
         above.remove(id(value))
     elif isinstance(value, float):

@@ -248,8 +248,10 @@ def read_values(host: Host, /, prefix: str, node: str | None, consistency: Consi
 
     def read(tables: ReadTables, now: int) -> dict[str, Value]:
         schema = read_schema(tables, prefix)
+        if schema is None:
+            return {}
         found = {}
-        for name in () if schema is None else schema.document["properties"]:
+        for name in schema.document["properties"]:
             key = f"{prefix}/{name}"
             entry = (read_entry(tables, override(node, key)) if node else None) or read_entry(tables, key)
             if entry is not None:

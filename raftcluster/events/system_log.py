@@ -140,7 +140,8 @@ def _journal_fields(event: Event, facility: int, suffix: str) -> Iterator[tuple[
     yield "RAFTCLUSTER_NODE_ID", event.node_id
     yield "RAFTCLUSTER_NODE", event.node
     for name, value in event.fields.items():
-        for each in value if isinstance(value, list | tuple) else [value]:  # the journal allows a field to be repeated
+        values = value if isinstance(value, list | tuple) else [value]
+        for each in values:  # The journal allows a field to be repeated.
             yield f"RAFTCLUSTER_FIELD_{name.upper()}", "" if each is None else str(each)
 
 

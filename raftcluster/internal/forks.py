@@ -109,7 +109,9 @@ def _known() -> Iterator[int]:
 
 
 def _below(paths: tuple[str, ...]) -> Iterator[int]:
-    for name in os.listdir("/proc/self/fd") if paths else ():
+    if not paths:
+        return
+    for name in os.listdir("/proc/self/fd"):
         with suppress(OSError):  # the descriptor of the listing itself
             if os.readlink(f"/proc/self/fd/{name}").startswith(paths):
                 yield int(name)

@@ -171,7 +171,8 @@ class BatchExecution:
         attributes = self._attributes
         count_writes = self._tables.count_writes
         results = self._results
-        for arguments in zip(*decoded, strict=False) if decoded else repeat((), count):
+        calls = zip(*decoded, strict=False) if decoded else repeat((), count)
+        for arguments in calls:
             owner: Any = object.__new__(kind)  # As in a usual command, no call finds what another has left in `self`.
             owner.__dict__.update(attributes)
             earlier_writes = count_writes()

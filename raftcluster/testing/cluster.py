@@ -519,7 +519,9 @@ class Cluster:
 
 def _check_extensions(extensions: object) -> None:
     """Raise `Rejected` for an instance of an extension, which all nodes would share. `Node` finds other mistakes."""
-    for each in extensions if isinstance(extensions, Iterable) else ():
+    if not isinstance(extensions, Iterable):
+        return
+    for each in extensions:
         if isinstance(each, Extension):
             kind = type(each).__name__
             raise Rejected(

@@ -228,8 +228,10 @@ class _Round:
 def _wanted(value: Value) -> list[KeyRange] | None:
     if value is None:
         return None
+    if not isinstance(value, list) or len(value) > VERIFY_RANGES:
+        raise FrameError("malformed ranges", subject="verify")
     found = []
-    for each in value if isinstance(value, list) and len(value) <= VERIFY_RANGES else [None]:
+    for each in value:
         match each:
             case [str(table), bytes(after), bytes() | None as last] if TABLE_NAME.fullmatch(table):
                 found.append(KeyRange(table, after, last))

@@ -40,8 +40,9 @@ def main():
     volume = LoopVolume if given.freezes else slow if given.slow_disks else Volume
     with tempfile.TemporaryDirectory() as folder, running(Path(folder), volume, given.rate) as campaign:
         nodes = campaign.cluster.nodes
-        for each in campaign.volumes.values() if given.slow_disks else ():
-            each.command(delay=given.slow_disks)
+        if given.slow_disks:
+            for each in campaign.volumes.values():
+                each.command(delay=given.slow_disks)
         for _ in range(0 if given.quiet else given.freezes or given.failures):
             campaign.ended.wait(2 * chance.random() * bool(given.freezes))
             times.append(campaign.freeze(chance.choice(nodes)) if given.freezes else campaign.fail(chance))
@@ -51,10 +52,11 @@ def main():
         if given.quiet:
             events = [each for node in nodes for each in read_events(node.directory)]
             false += [(each["time"], each["message"]) for each in events if each["event"] == "alarm-raised"]
-    for name in times[0] if times else ():
-        seconds = [each[name] for each in times]
-        met, median = sum(each <= TARGET_SECONDS[name] for each in seconds), statistics.median(seconds)
-        print(f"{name}: {met} of {len(seconds)} in time, median {median:.1f} s, at most {max(seconds):.1f} s")
+    if times:
+        for name in times[0]:
+            seconds = [each[name] for each in times]
+            met, median = sum(each <= TARGET_SECONDS[name] for each in seconds), statistics.median(seconds)
+            print(f"{name}: {met} of {len(seconds)} in time, median {median:.1f} s, at most {max(seconds):.1f} s")
     checks, undecided = next(campaign.checks), sum(map(len, campaign.undecided.values()))
     print(f"{checks} checks, {undecided} undecided, {len(false)} false or repeated announcements", *false, sep="\n")
     sys.exit(bool(false) or any(each[name] > TARGET_SECONDS[name] for each in times for name in each))

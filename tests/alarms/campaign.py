@@ -32,8 +32,9 @@ def running(folder, volume, rate):
         eventually(cluster.settled, SECONDS, "one generation")
         campaign = Campaign(folder, cluster, volumes)
         stack.callback(campaign.ended.set)
-        for node in cluster.nodes * CONNECTIONS if rate else ():
-            threading.Thread(target=campaign.load, args=(node, 3 * CONNECTIONS / rate), daemon=True).start()
+        if rate:
+            for node in cluster.nodes * CONNECTIONS:
+                threading.Thread(target=campaign.load, args=(node, 3 * CONNECTIONS / rate), daemon=True).start()
         yield campaign
 
 

@@ -302,15 +302,16 @@ class Consumer(Client):
         subscription = f"{self.session}-{self._count}"
         try:
             with self.node.notifications.subscribe(self.node.name, batch=HANDED_AGAIN) as self._subscription:
-                for each in () if self._ending.is_set() else self._subscription:
-                    consumer, position = self.node.name, each.position
-                    self.recorder.event(
-                        "handed",
-                        consumer=consumer,
-                        subscription=subscription,
-                        position=position,
-                        text=each.key or each.text,
-                    )
+                if not self._ending.is_set():
+                    for each in self._subscription:
+                        consumer, position = self.node.name, each.position
+                        self.recorder.event(
+                            "handed",
+                            consumer=consumer,
+                            subscription=subscription,
+                            position=position,
+                            text=each.key or each.text,
+                        )
         except RaftclusterError as error:
             self.recorder.event("down", code=error.code)
             self._ending.wait(0.5)

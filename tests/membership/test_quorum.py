@@ -45,12 +45,13 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
     for voters in range(1, 7):
         for up in itertools.product((False, True), repeat=voters):
             found = standing(voters, "".join(str(number) for number in range(voters) if up[number]))
-            for gone in sorted(found.voters) if voters > 1 else ():
-                try:
-                    found.check_removal(gone, NAMES)
-                except Rejected:
-                    continue
-                assert Quorum(found.voters - {gone}, found.up - {gone}).has_quorum() and found.has_quorum()
+            if voters > 1:
+                for gone in sorted(found.voters):
+                    try:
+                        found.check_removal(gone, NAMES)
+                    except Rejected:
+                        continue
+                    assert Quorum(found.voters - {gone}, found.up - {gone}).has_quorum() and found.has_quorum()
     assert [majority(number) for number in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
 
 

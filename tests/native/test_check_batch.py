@@ -138,8 +138,9 @@ def test_a_batch_gives_the_results_and_rows_of_single_checks(seed, tmp_path, mon
     nodes = ours, plain = Node(tmp_path / "batch", True), Node(tmp_path / "single", False)
     chance, now, newest, commands = Random(seed), 1_750_000_000_000, 1_000, 0
     for index in range(2, 300):
-        for node in nodes if index == 20 else ():
-            node.put("cluster", "facts", b"enabled", codec.pack(sorted(set(FEATURE_OF.values()))))
+        if index == 20:
+            for node in nodes:
+                node.put("cluster", "facts", b"enabled", codec.pack(sorted(set(FEATURE_OF.values()))))
         if seed % 2 and chance.random() < 0.1:
             row = odd_row(chance, plain, newest, now)
             for node in nodes:
@@ -157,8 +158,9 @@ def test_a_batch_gives_the_results_and_rows_of_single_checks(seed, tmp_path, mon
         now += chance.choice(PAUSES_MS) * (500 if chance.random() < 0.05 else 1)
         if index % 25 == 0:
             assert ours.rows() == plain.rows(), index
-        for node in nodes if chance.random() < 0.1 else ():
-            node.checkpoint(index)
+        if chance.random() < 0.1:
+            for node in nodes:
+                node.checkpoint(index)
     assert ours.rows() == plain.rows()
     for node in nodes:
         node.store.close()

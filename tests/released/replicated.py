@@ -175,12 +175,13 @@ def take(unreleased: set[str], *, all_texts: bool) -> tuple[Inventory, Branches]
     for file, module in modules.items():
         lines = {line for name, _, line in arcs if name == file}
         place = module.__name__.removeprefix("raftcluster.").removeprefix("mail.")
-        for function in ast.walk(ast.parse(Path(file).read_text())) if lines else ():
-            if isinstance(function, ast.FunctionDef) and any(_is_reached(each, lines) for each in function.body):
-                found.constants.update(_constants(function, module, place))
-                found.texts.extend(_texts(function, set() if all_texts else lines))
-                for branch in unreached(function, lines, _declared_in(place, unreleased)):
-                    branches.setdefault(f"{place}.{function.name}", []).append(branch)
+        if lines:
+            for function in ast.walk(ast.parse(Path(file).read_text())):
+                if isinstance(function, ast.FunctionDef) and any(_is_reached(each, lines) for each in function.body):
+                    found.constants.update(_constants(function, module, place))
+                    found.texts.extend(_texts(function, set() if all_texts else lines))
+                    for branch in unreached(function, lines, _declared_in(place, unreleased)):
+                        branches.setdefault(f"{place}.{function.name}", []).append(branch)
     return found._replace(texts=sorted(set(found.texts))), branches
 
 
@@ -322,10 +323,11 @@ def _texts(function: ast.AST, lines: set[int]) -> Iterator[str]:
 
 def _sent_fields(source: str) -> Iterator[str]:
     """The keys in each `stream.send({...})`."""
-    for node in ast.walk(ast.parse(source)) if ".send(" in source else ():
-        match node:
-            case ast.Call(ast.Attribute(attr="send"), [ast.Dict(keys)]):
-                yield from (str(key.value) for key in keys if isinstance(key, ast.Constant))
+    if ".send(" in source:
+        for node in ast.walk(ast.parse(source)):
+            match node:
+                case ast.Call(ast.Attribute(attr="send"), [ast.Dict(keys)]):
+                    yield from (str(key.value) for key in keys if isinstance(key, ast.Constant))
 
 
 def _constants(function: ast.AST, module: ModuleType, place: str) -> Iterator[tuple[str, str]]:

@@ -179,8 +179,9 @@ def _running(folder: Path) -> Iterator[tuple[str, Any]]:
         for top, parts in PARTS.items():
             for path in ("", *parts.split()):
                 part: Any = tops[top]
-                for step in path.split(".") if path else ():
-                    part = getattr(part, step)
+                if path:
+                    for step in path.split("."):
+                        part = getattr(part, step)
                 name = f"{top}.{path}".rstrip(".")
                 yield name, {"bases": _bases(type(part))}
                 yield from _members(name, type(part))

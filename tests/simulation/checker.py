@@ -412,10 +412,11 @@ class Checker:
         """What is too dear to look at after every step."""
         random = self._world.random
         places = sorted(self.committed)
-        for index in {places[-1], *random.choices(places, k=3)} if places else set():
-            term, voters = self.committed[index][1], self._quorums[index]
-            if 2 * len(self._holders(index, term, voters)) <= len(voters):
-                self.violate("durability", f"the committed entry {index} is durable on no majority any more")
+        if places:
+            for index in {places[-1], *random.choices(places, k=3)}:
+                term, voters = self.committed[index][1], self._quorums[index]
+                if 2 * len(self._holders(index, term, voters)) <= len(voters):
+                    self.violate("durability", f"the committed entry {index} is durable on no majority any more")
         for subject in self._subjects.values():
             replica = subject.replica
             if replica is not None:

@@ -168,8 +168,9 @@ class Counting:
         for triplet, wanted in by_triplet.items():
             record = read_record(self._tables(), triplet.to_bytes(16, "big"))
             found: Counter[str] = Counter()
-            for _, deferred, passed in record.counters if record else ():
-                found += Counter(deferred=deferred, passed=passed)
+            if record:
+                for _, deferred, passed in record.counters:
+                    found += Counter(deferred=deferred, passed=passed)
             if found != wanted:
                 self.wrong.append(f"triplet {triplet} counts {dict(found)}, its events were {dict(wanted)}")
 

@@ -137,8 +137,9 @@ def bench_of(kind: str, path: Path) -> Iterator[Bench]:
         return
     bench = FileBench(path, TINY if kind == "runs" else DEFAULT)
     with pytest.MonkeyPatch.context() as patch:
-        for name, value in SMALL_SEGMENTS.items() if kind == "segments" else ():
-            patch.setattr(limits, name, value)
+        if kind == "segments":
+            for name, value in SMALL_SEGMENTS.items():
+                patch.setattr(limits, name, value)
         try:
             yield bench
         finally:

@@ -66,8 +66,9 @@ class NameServer:
         while (received := self._socket.recvfrom(4096))[0]:
             if response := self._response(received[0], 1_232):
                 other_id = bytes([response[0] ^ 1]) + response[1:]
-                for stray in (b"", other_id, received[0]) if self.sends_strays else ():
-                    self._socket.sendto(stray, received[1])
+                if self.sends_strays:
+                    for stray in (b"", other_id, received[0]):
+                        self._socket.sendto(stray, received[1])
                 self._socket.sendto(response, received[1])
 
     def _serve_tcp(self) -> None:

@@ -114,10 +114,11 @@ def _conflicts(host: _Host, lookup: NameLookup, ports: list[int], users: list[st
     if past and len(past) < len(host.sightings):
         found.append(f"a past member to {past[0].provider}")
     own = {canonical(each) for seen in host.sightings for each in seen.addresses if is_address(each)}
-    for name in host.names if own else []:
-        resolved = _without_loopback(_resolved([name], lookup))
-        if resolved and own.isdisjoint(resolved):
-            found.append(f"{name} resolves to {', '.join(resolved)}, a source has {', '.join(sorted(own))}")
+    if own:
+        for name in host.names:
+            resolved = _without_loopback(_resolved([name], lookup))
+            if resolved and own.isdisjoint(resolved):
+                found.append(f"{name} resolves to {', '.join(resolved)}, a source has {', '.join(sorted(own))}")
     return found
 
 

@@ -39,7 +39,8 @@ def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup:
     is_typed_first = (
         bool(with_credentials) and candidate.target not in with_credentials and not _has_own_route(candidate, login)
     )
-    for name in with_credentials if is_typed_first else names:
+    names_to_try = with_credentials if is_typed_first else names
+    for name in names_to_try:
         named = replace(candidate, ssh_name=name)
         route = ssh_to(named, login).route()
         if is_typed_first or not route.is_plain(name, login):

@@ -120,9 +120,10 @@ class QuarantineExtension(Extension, Perishable):
         if self._former_mail is not None:
             self._former_mail.start()
             self._parts.callback(self._former_mail.close)
-        for thread in self.held_mail.threads if self.held_mail else ():
-            thread.start()
-            self._parts.callback(thread.close)
+        if self.held_mail:
+            for thread in self.held_mail.threads:
+                thread.start()
+                self._parts.callback(thread.close)
         self._parts.callback(self.quarantine.close)  # It closes first, to wake the releases that wait.
 
     @contextmanager

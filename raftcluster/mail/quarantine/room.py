@@ -143,8 +143,10 @@ class StoreRoom(Background):
     def _choose(self, oldest: list[HeldMessage], excess: float) -> list[bytes]:
         """Return the oldest messages that free `excess` bytes, or none if this host lacks most of the oldest."""
         stored = [each for each in oldest if each.content.id.hex() in self._store]
+        if 2 * len(stored) <= len(oldest):
+            return []
         chosen: list[bytes] = []
-        for message in stored if 2 * len(stored) > len(oldest) else ():
+        for message in stored:
             if excess <= 0:
                 break
             chosen.append(message.content.id)

@@ -107,7 +107,8 @@ class _Scrape:
         """Return a gauge or a counter. The arguments are the fields of `raftcluster.extension.Metric`."""
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
         metric = kind(f"raftcluster_{name}", text, labels=[*self._labels, *labels])
-        for key, value in values.items() if isinstance(values, Mapping) else [((), values)]:
+        samples = values.items() if isinstance(values, Mapping) else [((), values)]
+        for key, value in samples:
             if value is not None:
                 metric.add_metric([*self._labels.values(), *([key] if isinstance(key, str) else key)], value)
         return metric

@@ -672,7 +672,8 @@ def test_forgetting_and_merging_commute(host: LocalHost) -> None:
         rows = [[key_of(t.pack()), NOW - 5, copy(NOW - 10, t)] for t in triplets(0, 3)]
         there.now += 1
         steps: list[Any] = [["merge", rows], ["forget", named, "", "", ""]]
-        for step in steps if order == "merge first" else reversed(steps):
+        ordered = steps if order == "merge first" else reversed(steps)
+        for step in ordered:
             there.propose("greylist", step)
         there.propose("greylist", ["sweep"])
         assert sorted(kept(there)) == sorted(key_of(t.pack()) for t in triplets(0, 3) if t != triplets(1, 1)[0])

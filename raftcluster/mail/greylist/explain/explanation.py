@@ -91,6 +91,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
     if settings.training and action == DEFER:
         action = PASS
         text = f"{text}; in training it passes all the same"
+    counters = record.counters if record else ()
     return {
         "action": action,
         "rule": rule,
@@ -107,7 +108,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
         "expires_ms": record.expires if record else None,
         "seen_by": [
             {"node": node_text(node), "deferred": deferred, "passed": passes}
-            for node, deferred, passes in (record.counters if record else ())
+            for node, deferred, passes in counters
             if node != ENDED
         ],
         "client": {

@@ -63,7 +63,8 @@ def read(sources: list[str], config: Path | None) -> Inventory:
 def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
     usual = (ETC / folder / "greylist.conf" for folder in ("local.d", "override.d"))
     options: dict[str, str] = {}
-    for path in [config] if config else filter(Path.exists, usual):
+    paths = [config] if config else filter(Path.exists, usual)
+    for path in paths:
         found.sources.append(str(path))
         options |= {name: "".join(values) for name, *values in _OPTION.findall(read_options(path)) if name}
     if "timeout" in options:

@@ -83,7 +83,8 @@ def rows(blocks: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tu
         try:
             head = place.expect(_COLUMNS)
             names = re.findall(r"\w+", head[1]) if head[1] else defined.get(table)
-            for values in _copied(place) if verb == "COPY" else _inserted(place, "`" in statement[2]):
+            rows = _copied(place) if verb == "COPY" else _inserted(place, "`" in statement[2])
+            for values in rows:
                 yield table, dict(zip(names or map(str, range(len(values))), values, strict=False))
         except ValueError:
             skip(f"the rest of {verb} {table} at character {start}", "the statement is cut or malformed")

@@ -138,7 +138,9 @@ def download(lists: Lists, name: str) -> tuple[str, Entries]:
     """Return the version and the entries of an imported file. Both are empty if there is no such file."""
     version = next((each["version"] for each in lists.files(consistency="linearizable") if each["name"] == name), "")
     entries: Entries = {}
-    for number in count() if version else ():
+    if not version:
+        return version, entries
+    for number in count():
         if (part := lists.part(version, number)) is None:
             break
         effect, kind, patterns, comments = part

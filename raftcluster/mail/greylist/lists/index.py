@@ -69,7 +69,8 @@ class KeyedEntries:
         for (effect, kind), group in groupby(self.rows, itemgetter(0, 1)):
             key = rules.list_of(effect), kind
             literals = self.literals.setdefault(key, {})
-            for row in self._add_networks(group) if kind == rules.CLIENT else group:
+            other_rows = self._add_networks(group) if kind == rules.CLIENT else group
+            for row in other_rows:
                 pattern = row[2]
                 if "/" in pattern and rules.is_expression(pattern):
                     self.expressions.setdefault(key, {})[pattern] = row
@@ -250,7 +251,8 @@ class _Networks:
         for (version, shift), table in sorted(keyed.networks.items()):
             self._tables.setdefault(version, []).append((shift, table))
         blocks = bytearray(1 << 32 - BLOCK_SHIFT if 4 in self._tables or self._everybody else 0)
-        for shift, table in [(32, {0: self._everybody})] if self._everybody else self._tables.get(4, ()):
+        ipv4_tables = [(32, {0: self._everybody})] if self._everybody else self._tables.get(4, ())
+        for shift, table in ipv4_tables:
             ones = b"\1" * (1 << max(0, shift - BLOCK_SHIFT))
             for prefix in table:
                 block = prefix << shift >> BLOCK_SHIFT
@@ -293,9 +295,10 @@ class _Texts:
         if self.is_empty:
             return None
         text = to_ascii(address.decode("utf-8", "replace"))
-        for pattern in covering_addresses(text, self._delimiters) if self._literals else ():
-            if pattern in self._literals:
-                return self._literals[pattern]
+        if self._literals:
+            for pattern in covering_addresses(text, self._delimiters):
+                if pattern in self._literals:
+                    return self._literals[pattern]
         return self._find_wider(text or "<>", text.rpartition("@")[2] if "@" in text else "")
 
     def may_have_name_below(self, domain: str) -> bool:

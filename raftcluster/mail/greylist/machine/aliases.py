@@ -69,7 +69,8 @@ def standing_of(own: Record | None, related: Related, now: int, waits: Waits) ->
     A pass of the same mail goes before its longest wait, and a finished wait goes before a pass of other mail.
     """
     best = Standing(0, 0, False, b"")
-    for kind, record in related if own is None or own.expires <= now else [(b"", own), *related]:
+    candidates = related if own is None or own.expires <= now else [(b"", own), *related]
+    for kind, record in candidates:
         if kind in (b"", ATTEMPT, FORMER) and not best.passed:
             if record.passed or not best.expires or record.first < best.first:
                 best = Standing(record.first, record.expires, record.passed, kind)

@@ -114,7 +114,8 @@ def sweep(tables: Tables, time: int, budget: int) -> None:
     table, start = stone.place
     rows = tables.scan(table, start, limit=budget)
     forgotten = 0
-    for at, value in stone.selection.candidates(rows) if table == RECORDS else rows:
+    candidates = stone.selection.candidates(rows) if table == RECORDS else rows
+    for at, value in candidates:
         if table == RECORDS:
             first, _, expires, _, nodes = HEAD.unpack_from(value)
             triplet = value[HEAD.size + nodes * NODE.size :]

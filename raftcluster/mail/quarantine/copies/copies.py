@@ -232,7 +232,9 @@ class Copies(Background):
     def serve(self, stream: Stream) -> None:
         """Answer a member's request. Thread: the stream's."""
         request = stream.receive()
-        for item in request if isinstance(request, list) else ():
+        if not isinstance(request, list):
+            return
+        for item in request:
             match item:
                 case [str(ident), int(left)]:
                     with suppress(OSError, RaftclusterError), self._store.open(ident) as file:

@@ -140,10 +140,11 @@ class OnlyCopies(Background):
     def _ask(self, peer: str, group: IdSet, held: IdSet) -> None:
         """Move the messages that a member has from `group` to `held`."""
         equal = self._copies.equal_groups(peer) if len(group) > _ASKED_AT_ONCE else set()
-        for ids in group.batches(_ASKED_AT_ONCE) if equal else ():
-            found = [ident for ident in ids if group_of(ident) in equal]
-            held.add(found)
-            group.remove(found)
+        if equal:
+            for ids in group.batches(_ASKED_AT_ONCE):
+                found = [ident for ident in ids if group_of(ident) in equal]
+                held.add(found)
+                group.remove(found)
         for ids in group.batches(_ASKED_AT_ONCE):
             found = self._copies.held_by(peer, ids)
             held.add(found)

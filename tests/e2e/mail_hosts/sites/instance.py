@@ -151,8 +151,9 @@ class Instance:
     def stop(self) -> None:
         if self._process is not None:
             with suppress(psutil.NoSuchProcess):
-                for master in psutil.Process(self._process.pid).children() if self._process.poll() is None else ():
-                    master.kill()
+                if self._process.poll() is None:
+                    for master in psutil.Process(self._process.pid).children():
+                        master.kill()
             self._process.wait(60)
             self._process = None
 

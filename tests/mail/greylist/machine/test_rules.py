@@ -174,7 +174,8 @@ ADDRESSES = st.one_of(
 
 @given(ADDRESSES)
 def test_any_bytes_have_one_normal_form(address: str | bytes) -> None:
-    for normalise in (normal_sender, normal_recipient) if address else (normal_sender,):
+    normalisers = (normal_sender, normal_recipient) if address else (normal_sender,)
+    for normalise in normalisers:
         normal = normalise(address)
         assert type(normal) is bytes
         assert normalise(normal) == normal

@@ -182,7 +182,8 @@ def _heading(seed: int, number: int, step: dict[str, Any], problem: str) -> str:
 
 def _reasons(steps: Steps) -> Iterator[str]:
     for outcome in (each for step in steps for each in step["outcomes"]):
-        for each in outcome if isinstance(outcome, list) else [outcome]:
+        outcomes = outcome if isinstance(outcome, list) else [outcome]
+        for each in outcomes:
             if isinstance(each, dict) and ("reason" in each or "error" in each):
                 yield each.get("error") or each["reason"] + " (degraded)" * each["degraded"]
 
