@@ -23,9 +23,9 @@ from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, out
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership import audit_trail, roles
 from raftcluster.membership.audit_trail import MembershipChange, attributed
+from raftcluster.membership.data_loss import CountedFiles, check_nothing_lost, files_only_on
 from raftcluster.membership.features import Feature, listed
 from raftcluster.membership.member_commands import MAX_INVITED_ADDRESSES, RENAME_MEMBER
-from raftcluster.membership.only_there import CountedFiles, check_nothing_lost, files_only_on
 from raftcluster.membership.preference import FEATURE as PREFERRED_LEADERS
 from raftcluster.membership.preference import read_preference
 from raftcluster.membership.product import FEATURE as RENAME_PRODUCT

@@ -1,7 +1,7 @@
 """Removal of a member: first its vote goes, then its links close, and a certificate generation without it follows.
 
     `Members.remove`           checks that the others can decide without the member (`Quorum`) and lose nothing
-                               with it (`only_there`), and proposes `leaving`
+                               with it (`data_loss`), and proposes `leaving`
     `decide`, on the leader    takes its vote with `RemoveVoter`; a leader that is removed transfers leadership first
                                once that is committed: proposes `removed`
     `removed`                  marks the member as removed: from this entry on no key of it is accepted

@@ -15,9 +15,9 @@ from raftcluster.internal.launcher import SOME_APP, Launcher
 from raftcluster.internal.steps import Step
 from raftcluster.internal.threads import ThreadPool
 from raftcluster.membership.advice import MemberStanding, Situation, next_step
+from raftcluster.membership.data_loss import ask_for_status
 from raftcluster.membership.keystore import Keystore
 from raftcluster.membership.node_record import has_mail
-from raftcluster.membership.only_there import ask_for_status
 from raftcluster.membership.records import product_name
 from raftcluster.membership.recovery_statement import standing_of
 from raftcluster.storage.directory import DataDirectory

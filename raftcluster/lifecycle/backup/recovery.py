@@ -44,10 +44,10 @@ from raftcluster.machine import StateMachine
 from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.audit_trail import attributed
 from raftcluster.membership.creation import first_generation
+from raftcluster.membership.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.keystore import Keystore, StoredTrust
 from raftcluster.membership.manifests import majority
 from raftcluster.membership.node_record import has_mail
-from raftcluster.membership.only_there import OnlyThere, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.reconciler import GENESIS
 from raftcluster.membership.records import ClusterFacts, Member, rejected
 from raftcluster.membership.recovery_statement import (
@@ -80,7 +80,7 @@ _DECISION: Final[dict[str, type]] = {
 }
 """The fields of recover.json. "why" is [author, reason]. Earlier versions lack it, "observers" and the two dicts."""
 
-_Answers = dict[str, OnlyThere | None]
+_Answers = dict[str, DataLoss | None]
 """The other members that answer, by their ids, each with the changes that it has and this node lacks."""
 
 
@@ -411,7 +411,7 @@ def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
     return {*state.voters, *(each.node_id for each in view.away(state.voters))}
 
 
-def _later_changes(answering: _Answers) -> list[OnlyThere]:
+def _later_changes(answering: _Answers) -> list[DataLoss]:
     """Return the changes that this node lacks, beginning with the member that has the most."""
     return sorted(filter(None, answering.values()), key=lambda each: (-each.number, each.member))
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.lists.helped import is_within
+from raftcluster.mail.greylist.lists.desk_entries import is_within
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import Triplet
 from raftcluster.mail.greylist.records.wait_states import count_deferrals

@@ -11,7 +11,7 @@ from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS
 from raftcluster.mail.desk.history import DeferredMail, FoundRecord, History
 from raftcluster.mail.desk.log_search import logged_triplet
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.mail.greylist.lists.helped import helped_comment, helped_networks
+from raftcluster.mail.greylist.lists.desk_entries import desk_comment, desk_networks
 from raftcluster.mail.greylist.lists.index import LISTED
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
 from raftcluster.mail.greylist.machine.record import Record
@@ -107,7 +107,7 @@ class WaitingMail:
             return _LET_THROUGH
         if self._is_listed(triplet):
             return "Must wait, by the administrator’s rule"
-        if printable(triplet.network) in self._greylist.lists.index().helped.networks(triplet.sender):
+        if printable(triplet.network) in self._greylist.lists.index().desk_entries.networks(triplet.sender):
             return _LET_THROUGH
         return ""
 
@@ -150,14 +150,14 @@ class WaitingMail:
         """Add or renew the desk's entry for the sender. Return False if somebody else's entry is in its place."""
         lists = self._greylist.lists
         pattern = _sender_pattern(triplet.sender)
-        earlier = [entry for entry in lists.index().helped.entries(triplet.sender) if entry.pattern == pattern]
-        networks = [network for entry in earlier for network in helped_networks(entry)]
+        earlier = [entry for entry in lists.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern]
+        networks = [network for entry in earlier for network in desk_networks(entry)]
         try:
             lists.add(
                 ALLOW,
                 SENDER,
                 pattern,
-                comment=helped_comment([printable(triplet.network), *networks]),
+                comment=desk_comment([printable(triplet.network), *networks]),
                 author=author,
                 reason=reason,
                 lifetime=DESK_ALLOW_SECONDS,

@@ -65,7 +65,7 @@ class Writer:
         wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
         problems: dict[str, str] = {}
         configuration = None
-        with self._noting(problems, *wanted):
+        with self._reporting_failure(problems, *wanted):
             configuration = read_configuration()
             if wanted:
                 problems = self._write_all(wanted, configuration)
@@ -111,7 +111,7 @@ class Writer:
         names = sorted(wanted, key=lambda name: name not in self._written)
         problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
         for name in names[: limits.FILES]:
-            with self._noting(problems, name):
+            with self._reporting_failure(problems, name):
                 to_key(name)  # `config set` can make any key.
                 is_new = self._written.get(name, (None, {}))[0] != wanted[name]
                 if configuration is not None and is_new and (self._folder / name).exists():  # No file would be worse.
@@ -125,12 +125,12 @@ class Writer:
         tables = [name for name in for_postfix if name not in problems]
         # The table must exist before main.cf names it beside the first file.
         if tables or (configuration is not None and self._written):
-            with self._noting(problems, *tables):
+            with self._reporting_failure(problems, *tables):
                 self._write(CHANGED, "")
         return problems
 
     @contextmanager
-    def _noting(self, problems: dict[str, str], *names: str) -> Iterator[None]:
+    def _reporting_failure(self, problems: dict[str, str], *names: str) -> Iterator[None]:
         """Make a failure the problem of these files."""
         try:
             yield

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from raftcluster.mail.greylist.lists import rules
-from raftcluster.mail.greylist.lists.helped import helped_networks
+from raftcluster.mail.greylist.lists.desk_entries import desk_networks
 from raftcluster.mail.greylist.lists.index import NOT_OPTED_IN, Ruling
 from raftcluster.mail.greylist.lists.patterns import covering_addresses, is_match, to_ascii
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
@@ -30,7 +30,7 @@ class EntryMatch(NamedTuple):
 
 def match_entry(entry: ListEntry, query: ListQuery, ruling: Ruling, now: int, delimiters: str = "") -> EntryMatch:
     """Compare an entry with a mail for which the lists have returned `ruling`."""
-    if entry == ruling.entry and helped_networks(entry):  # It also covers other identifiers in the address.
+    if entry == ruling.entry and desk_networks(entry):  # It also covers other identifiers in the address.
         return EntryMatch(entry, True, True, "it decides")
     mismatch = _mismatch(entry, query, delimiters) or ("" if entry.alive(now) else "it has expired")
     if mismatch:

@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.mail.greylist.lists import rules
+from raftcluster.mail.greylist.lists.desk_entries import DeskEntries
 from raftcluster.mail.greylist.lists.expressions import ExpressionSet
 from raftcluster.mail.greylist.lists.file_tables import ListFile
-from raftcluster.mail.greylist.lists.helped import HelpedSenders
 from raftcluster.mail.greylist.lists.networks import BITS, by_prefix
 from raftcluster.mail.greylist.lists.patterns import NUMBERS, covering_addresses, to_ascii, to_number
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
@@ -136,7 +136,7 @@ class ListIndex:
         self._names = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
         self._name = self._names.find_name
         self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
-        self.helped = HelpedSenders(alive)
+        self.desk_entries = DeskEntries(alive)
         self.has_senders = not self._senders.is_empty
         self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
@@ -172,7 +172,7 @@ class ListIndex:
                 if len(self._plain_clients) >= LIST_LOOKUPS:
                     self._plain_clients.clear()
                 self._plain_clients[client] = name
-        of_sender = self._senders.find_address(sender) or self.helped.find(client, name, sender)
+        of_sender = self._senders.find_address(sender) or self.desk_entries.find(client, name, sender)
         first = of_client or of_name or of_sender or of_recipient
         if first is None:
             return _NO_RULING
@@ -221,7 +221,7 @@ class ListIndex:
         if not (domain.isascii() and rules.is_printable(domain.decode())):
             return True
         domain = domain.lower().rstrip(b".")
-        return self._senders.may_have_address_at(domain.decode()) or self.helped.may_have(domain)
+        return self._senders.may_have_address_at(domain.decode()) or self.desk_entries.may_have(domain)
 
     def has_recipient(self, recipient: bytes, opted_in_only: bool) -> bool:
         """Return True if the lists exempt a recipient in normal form, or enforce its wait."""

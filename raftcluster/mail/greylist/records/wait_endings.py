@@ -62,7 +62,7 @@ class _Pass(NamedTuple):
 class _LookUp(NamedTuple):
     request: CheckRequest
     at: float
-    helped_networks: list[str]
+    desk_networks: list[str]
     is_learnt: bool
 
 
@@ -123,11 +123,15 @@ class WaitEndings(Background):
         make_request = partial(CheckRequest, self._host.id, self._node, current, mail, None)
         # SPF was not asked about most of this mail. To assume its pool is harmless, since an ending changes no verdict.
         request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
-        helped = self._lists.index().helped
-        networks = helped.networks(request.sender)
+        desk_entries = self._lists.index().desk_entries
+        networks = desk_entries.networks(request.sender)
         if networks and passed.reason == ALLOWED:
             pool = self._confirmed_pool(current, mail)
-            if pool or helped.has_client(request.sender, mail.client) or not suspicion(mail.client_name, mail.client):
+            if (
+                pool
+                or desk_entries.has_client(request.sender, mail.client)
+                or not suspicion(mail.client_name, mail.client)
+            ):
                 return _LookUp(make_request(Findings(pool=pool)), passed.at, networks, True)
         return _LookUp(request, passed.at, networks, False)
 
@@ -172,6 +176,6 @@ def _keys_of_same_mail(look_up: _LookUp, tables: ReadTables) -> set[bytes]:
             keys.add(alias)
         elif kind == ATTEMPT and (key := tables.get(ALIASES, alias)):
             keys.add(key)
-    for network in look_up.helped_networks:
+    for network in look_up.desk_networks:
         keys.add(key_of(pack_triplet(network.encode(), request.sender, request.recipient)))
     return keys

@@ -164,7 +164,7 @@ class Rules:
         """Return True if an allowed mail is exempt only for its sender's address, which any client can claim."""
         if not self.index.has_senders or mail.spf_pass or self._built_in_reason(mail, recipient):
             return False
-        if self.index.helped.has_client(sender, mail.client):
+        if self.index.desk_entries.has_client(sender, mail.client):
             return False
         return self._rule_of_lists(mail, _NO_ADDRESS, recipient) != ALLOWED
 

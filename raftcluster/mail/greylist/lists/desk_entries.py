@@ -19,25 +19,25 @@ _NETWORKS_KEPT: Final = 8
 """A comment has room for this many networks."""
 
 
-def helped_comment(networks: Iterable[str]) -> str:
+def desk_comment(networks: Iterable[str]) -> str:
     """Return the comment of an entry for mail from these networks. The most important one comes first."""
     return _COMMENT + " ".join(list(dict.fromkeys(networks))[:_NETWORKS_KEPT])
 
 
-def helped_networks(entry: ListEntry) -> list[str]:
+def desk_networks(entry: ListEntry) -> list[str]:
     """Return the networks in an entry of the help desk. Any other entry has none."""
     if (entry.effect, entry.kind) != (ALLOW, SENDER) or not entry.comment.startswith(_COMMENT):
         return []
     return entry.comment.removeprefix(_COMMENT).split()
 
 
-class HelpedSenders:
+class DeskEntries:
     """Finds the help desk's entries about a sender, which is given in normal form."""
 
     def __init__(self, entries: Iterable[ListEntry]) -> None:
         self._by_service: dict[bytes, list[ListEntry]] = {}
         endings = set()
-        for entry in filter(helped_networks, entries):
+        for entry in filter(desk_networks, entries):
             sender = to_bytes(entry.pattern)
             self._by_service.setdefault(service_of(plain_address(sender)), []).append(entry)
             endings.add(b".".join(sender.rpartition(b"@")[2].split(b".")[-2:]))
@@ -56,7 +56,7 @@ class HelpedSenders:
 
     def networks(self, sender: bytes) -> list[str]:
         """Return the networks from which mail of this sender was let through."""
-        return [network for entry in self.entries(sender) for network in helped_networks(entry)]
+        return [network for entry in self.entries(sender) for network in desk_networks(entry)]
 
     def has_client(self, sender: bytes, client: str) -> bool:
         """Return True if the client is in one of the sender's `networks`."""

@@ -36,7 +36,7 @@ POLL_INTERVAL: Final = 0.5
 """While the other members fetch files, these are counted again at this interval."""
 
 
-class OnlyThere(NamedTuple):
+class DataLoss(NamedTuple):
     """Things of one kind that the cluster would lose with a member."""
 
     member: str
@@ -67,18 +67,18 @@ class CountedFiles(Protocol):
     def count_absent(self, directory: Path, names: Iterable[str]) -> int: ...
 
 
-def check_nothing_lost(losses: Sequence[OnlyThere], remedy: str) -> None:
+def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
     """Raise `Rejected` if there are any losses. `remedy` says how to avoid them."""
     if losses:
         text = "; ".join(map(str, losses))
         raise rejected("only-there", text, subject=losses[0].member, remedy=f"{remedy}; --force accepts the loss")
 
 
-def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[OnlyThere]:
+def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[DataLoss]:
     """Wait at most `seconds` for the others to fetch the files that only `member` has, and return what is left."""
     end = time.monotonic() + seconds
     while True:
-        counted = [OnlyThere(member.name, kind.name, kind.count_only_on(member.node_id)) for kind in kinds]
+        counted = [DataLoss(member.name, kind.name, kind.count_only_on(member.node_id)) for kind in kinds]
         losses = [count for count in counted if count.number]
         if not losses or time.monotonic() >= end:
             return losses
@@ -111,7 +111,7 @@ def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keysto
 
 def changes_only_on(
     member: Member, greeting: Mapping[str, Value], keystore: Keystore, origin: str, last_index: int
-) -> OnlyThere | None:
+) -> DataLoss | None:
     """Ask a member for the entries that it has committed after `last_index`, in the name of a stopped node.
 
     The other arguments are those of `ask_for_status`. The result is None if the member has no such entries, or does
@@ -123,4 +123,4 @@ def changes_only_on(
         log.warning("%s runs, and may have later changes, but cannot be asked: %s", member.name, error)
         return None
     later = answer.status["commit_index"] - last_index if answer else 0
-    return OnlyThere(member.name, "committed log entries", later) if later > 0 else None
+    return DataLoss(member.name, "committed log entries", later) if later > 0 else None
