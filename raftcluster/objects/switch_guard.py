@@ -1,11 +1,22 @@
 """Protects the calls that cross the switch from one version of a class to the next.
 
-The `screening` judges a command by the version that runs when it is sent. Another version can still come into play:
+Take a class whose version 1 keeps prices in euros. Version 2 keeps cents, and converts the rows with `upgrade=`. The
+switch is one entry of the log. The `screening` judges a command by the version that runs when the command is sent, so
+two things can still go wrong:
 
-1. The switch comes before the command is applied. So a command that the next version would refuse is pinned to the
-   running one: see `consensus.pins`. Any other command may be run by either.
-2. The command repeats a request id, and gets the result of an attempt on the other side of the switch. That result is
-   withheld if `upgrade=` lies between the version that has made it and the version of the caller.
+    a caller of version 1         the log
+    calls raise_price, id 7  -->  entry 40: version 1 applies it, and returns 5 euros. The answer is lost.
+    calls set_price(6)       -.
+                              |   entry 41: the switch
+                              '-> entry 42: version 2 would store 6 cents.                                  (1)
+    restarts with version 2,
+    and repeats the id 7     -->  It would get the result of entry 40, and take that for 5 cents.           (2)
+
+1. `next_objection` finds out beforehand that version 2 would refuse this caller. `pinned` then ties the command to
+   version 1, so that it changes nothing after the switch: see `consensus.pins`. Either version may run a command to
+   which there is no objection.
+2. `with_result_check` withholds a result if `upgrade=` lies between the version that has made it and the version of the
+   caller. The caller gets `NotRepeatable`, which says that the command was applied.
 """
 
 from __future__ import annotations
@@ -87,16 +98,16 @@ class SwitchGuard:
         if caller is None and self._oldest is not self._latest:
             return proposal  # A worker of release 0.3 does not say which of the two versions it has.
         caller_types = unpack_types(caller or definition.types[name])
-        converted = self._last_converted(name, definition, caller_types.tables)
-        if not converted:
-            return proposal
+        last_old_version = self._last_converted(name, definition, caller_types.tables)
+        if not last_old_version:
+            return proposal  # Its results mean the same in all versions.
 
         def on_result(result: Value, error: RaftclusterError | None) -> None:
             if error is None and _has_values(proposal.command, result):
-                is_old_result = self._is_before_switch(converted, request_id)
-                if is_old_result is None and (self._running() or 0) <= converted:
+                is_old_result = self._is_before_switch(last_old_version, request_id)
+                if is_old_result is None and (self._running() or 0) <= last_old_version:
                     is_old_result = True  # The switch is yet to come.
-                is_old_caller = caller_types.version <= converted
+                is_old_caller = caller_types.version <= last_old_version
                 if is_old_result is not None and is_old_result != is_old_caller:
                     result = None
                     error = _result_of_other_version(f"{definition.name}.{name}")

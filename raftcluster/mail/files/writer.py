@@ -1,6 +1,16 @@
-"""The folder of shared files on this host.
+"""Writes the cluster's shared files into a folder of this host, from which Postfix reads them.
 
-Nothing in it is deleted, and a file is replaced only by one that has passed its check.
+Say that an administrator stores a new version of the table `relay_domains`. Each host then takes three steps:
+
+1. It checks the new text against the places where this host's Postfix uses the table.
+2. It writes the text and its index into the subfolder `.new`, and syncs both.
+3. It renames them over the former ones. Postfix notices the new index by itself.
+
+Postfix would not notice a file that it reads without an index, such as `senders.pcre`. After such a file, the writer
+also replaces the table `CHANGED`.
+
+If a step fails, the former file stays, the others are still written, and `status` names the problem. A file that was
+edited by hand is written again. No file is ever deleted.
 """
 
 from __future__ import annotations
@@ -11,7 +21,7 @@ import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
@@ -29,6 +39,23 @@ log = logging.getLogger("raftcluster.files")
 WORK: Final = ".new"
 
 Stamp = tuple[int, int, int] | None
+"""A stamp has a file's inode, size and time of modification. A missing file has None."""
+
+
+class _Written(NamedTuple):
+    """Holds the value from which a file and its index were made, and the stamps that they had then."""
+
+    value: Value
+    stamps: Mapping[Path, Stamp]
+
+    def is_current(self, value: Value) -> bool:
+        """Return True if the files were made of this value, and have not been edited since."""
+        if not self.stamps or self.value != value:
+            return False
+        return all(_stamp(path) == stamp for path, stamp in self.stamps.items())
+
+
+_NOT_WRITTEN: Final = _Written(None, {})
 
 
 class FilesNotWritten(Exception):
@@ -36,15 +63,15 @@ class FilesNotWritten(Exception):
 
 
 class Writer:
-    """Makes a folder follow the keys below `files/`. Thread: that of `Config.apply`; any may read the attributes."""
+    """Makes a folder follow the keys below `files/`.
+
+    It works on the thread of `Config.apply`. Any thread may read its attributes.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._written: dict[str, tuple[Value, Mapping[Path, Stamp]]] = {}
-        """For each name, this has the value and the stamps of the source and index that were made of it.
-
-        It is empty at the start, so every file is written once.
-        """
+        self._written: dict[str, _Written] = {}
+        """This has the files by their names. It is empty at the start, so every file is written once."""
         self._index_type = ""
         self._job = Job(
             Supervision.current().jobs,
@@ -96,42 +123,56 @@ class Writer:
         index_type = configuration.value("default_database_type")
         if index_type != self._index_type:
             self._index_type = index_type
-            self._written = {name: (None, {}) for name in self._written}
+            self._written = dict.fromkeys(self._written, _NOT_WRITTEN)
         return uses
 
     def _write_all(self, wanted: Mapping[str, Value], configuration: Configuration | None) -> dict[str, str]:
         """Write the files, and return the problems by name. Raises what concerns all files."""
         uses = self._adapt_to(configuration)
         read_once = {use.name for use in uses if use.is_read_once}
-        if not self._folder.is_dir():
-            self._folder.mkdir()
-            self._folder.chmod(0o755)
-        with suppress(OSError):
-            os.utime(self._folder)  # A frozen folder makes this wait, and so is found before a file has to change.
+        self._prepare_folder()
+
+        # If there are too many files, those that this host already has keep their place.
         names = sorted(wanted, key=lambda name: name not in self._written)
         problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
         for name in names[: limits.FILES]:
             with self._reporting_failure(problems, name):
-                to_key(name)  # `config set` can make any key.
-                is_new = self._written.get(name, (None, {}))[0] != wanted[name]
-                if configuration is not None and is_new and (self._folder / name).exists():  # No file would be worse.
-                    # The administrator may have overruled a doubt, so only a certain fault keeps the former file.
-                    check_usable(configuration, uses, name, unpack(name, wanted[name]), force=True)
+                to_key(name)  # This raises for an invalid name, since `config set` can make any key.
+                if configuration is not None:
+                    self._check_replacement(name, wanted[name], configuration, uses)
                 if self._write(name, wanted[name]):
                     log.info("%s is written", self._folder / name)
                     if name.endswith(PATTERNS) or name in read_once:
-                        self._written.pop(CHANGED, None)
+                        self._written.pop(CHANGED, None)  # So it is written again below.
+
         for_postfix = [name for name in names if not name.endswith(".txt") or name in read_once]
         tables = [name for name in for_postfix if name not in problems]
-        # The table must exist before main.cf names it beside the first file.
+        # The table `CHANGED` must exist before main.cf names it beside the first file.
         if tables or (configuration is not None and self._written):
             with self._reporting_failure(problems, *tables):
                 self._write(CHANGED, "")
         return problems
 
+    def _prepare_folder(self) -> None:
+        if not self._folder.is_dir():
+            self._folder.mkdir()
+            self._folder.chmod(0o755)
+        with suppress(OSError):
+            os.utime(self._folder)  # A frozen folder makes this wait, and so is found before a file has to change.
+
+    def _check_replacement(self, name: str, value: Value, configuration: Configuration, uses: list[Use]) -> None:
+        """Raise `Rejected` if Postfix could not use this value in place of the file that it has.
+
+        A file's first version is not checked, because a missing file would be worse.
+        """
+        is_new = self._written.get(name, _NOT_WRITTEN).value != value
+        if is_new and (self._folder / name).exists():
+            # The administrator may have overruled a doubt, so only a certain fault keeps the former file.
+            check_usable(configuration, uses, name, unpack(name, value), force=True)
+
     @contextmanager
     def _reporting_failure(self, problems: dict[str, str], *names: str) -> Iterator[None]:
-        """Make a failure the problem of these files."""
+        """Catch a failure of the block, and enter it in `problems` for each of these files."""
         try:
             yield
         except Rejected as error:
@@ -140,10 +181,9 @@ class Writer:
             problems |= {name: f"{name} cannot be written to {self._folder}: {error.strerror}" for name in names}
 
     def _write(self, name: str, value: Value) -> bool:
-        """Replace a file and its index, unless both are as they were made of this value; True if they were replaced."""
+        """Replace a file and its index, unless both are current. Return True if they were replaced."""
         self._job.note_progress()
-        known, stamps = self._written.get(name, (None, {}))
-        if stamps and known == value and all(_stamp(path) == stamp for path, stamp in stamps.items()):
+        if self._written.get(name, _NOT_WRITTEN).is_current(value):
             return False
         work = self._folder / WORK
         shutil.rmtree(work, ignore_errors=True)  # A crash may have left it.
@@ -155,11 +195,15 @@ class Writer:
                 path.chmod(0o644)
                 with path.open("rb") as file:
                     os.fsync(file.fileno())
-            stamps = {path.replace(self._folder / path.name): stamp for path in made if (stamp := _stamp(path))}
+            stamps: dict[Path, Stamp] = {}
+            for path in made:
+                if stamp := _stamp(path):  # A rename keeps the stamp.
+                    target = path.replace(self._folder / path.name)
+                    stamps[target] = stamp
         finally:
             shutil.rmtree(work, ignore_errors=True)
         sync_directory(self._folder)
-        self._written[name] = value, stamps
+        self._written[name] = _Written(value, stamps)
         return True
 
 
@@ -168,7 +212,7 @@ def _describe(finding: FileFinding) -> str:
 
 
 def _stamp(path: Path) -> Stamp:
-    """What an edit of a file changes; None if it is missing."""
+    """Return the stamp of a file, which changes with every edit."""
     try:
         found = path.lstat()
     except FileNotFoundError:

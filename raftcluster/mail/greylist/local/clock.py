@@ -1,11 +1,17 @@
-"""The clock by which this node greylists alone.
+"""Gives the time by which this node greylists alone, while it has no quorum.
 
-It shows cluster time once the node has heard that from a leader. Until then, the time that reads get stands at the last
-applied entry, and no wait would end by it. So the node guesses. The guess begins with the wall clock at the node's
-start, but not before the last entry or the node's last decision, and runs on with the boot clock, which is never set.
+That is cluster time once the node has heard it from a leader. A node that starts during an outage has not heard it. It
+knows only the time of its last applied entry, by which no wait would ever end. So it guesses the time, and corrects its
+records later. Take a host whose wall clock is an hour ahead:
 
-A guess is as wrong as that wall clock. When the cluster's time becomes known, the difference is a `Correction` of all
-guessed times in the node's own records. So each sender keeps the time that it has waited.
+    cluster time   this clock
+    12:00          13:00        The node starts without a quorum, and begins its guess with the wall clock.
+    12:01          13:01        It defers a new sender, and stores 13:01 as the first attempt.
+    12:04          12:04        It hears a leader. Its guess was 13:04, so the `Correction` is minus one hour.
+                                The first attempt becomes 12:01: the sender keeps the three minutes that it has waited.
+
+A guess never begins before the last entry or the node's last decision. It runs on with the boot clock, which is never
+set. One row among the node's own records carries the guess over a restart:
 
     greylist-clock -> the time of the last decision, and the first guessed time that is not corrected yet, or 0
 """
@@ -39,7 +45,7 @@ def boot_ms() -> int:
 
 
 class ClockReading(NamedTuple):
-    """The clock at one moment, in milliseconds."""
+    """Holds what the clock shows at one moment, in milliseconds."""
 
     now: int
     certain: int
@@ -50,12 +56,13 @@ class ClockReading(NamedTuple):
 
 
 class LocalClock:
-    """The clock of one run of a node."""
+    """Keeps the time for one run of a node."""
 
     def __init__(self, rows: Rows | None = None, has_cluster_time: Callable[[], bool] = lambda: True) -> None:
         self._has_cluster_time = has_cluster_time
         last_decision = 0
         self._guessed_since = 0
+        """The stored times from this one on are guesses that await their correction. It is 0 if there are none."""
         if rows is not None and rows.begun:
             with suppress(RaftclusterError, error):  # Without a sound row, the wall clock and the last entry remain.
                 last_decision, self._guessed_since = _ROW.unpack(rows.get(_KEY) or b"")
@@ -64,15 +71,17 @@ class LocalClock:
 
     def read(self, cluster_time: int) -> ClockReading:
         """Read the clock. Call this inside a `Host.query`, with the time that the query gives."""
-        running = boot_ms() - self._started
+        since_start = boot_ms() - self._started
         if not self._has_cluster_time():
             self._guess_at_start = max(self._guess_at_start, cluster_time + 1)
-            return ClockReading(self._guess_at_start + running, cluster_time + running, is_guess=True)
+            return ClockReading(
+                now=self._guess_at_start + since_start, certain=cluster_time + since_start, is_guess=True
+            )
         if not self._guessed_since:
-            return ClockReading(cluster_time, cluster_time)
-        shift = cluster_time - (self._guess_at_start + running)
+            return ClockReading(now=cluster_time, certain=cluster_time)
+        shift = cluster_time - (self._guess_at_start + since_start)
         correction = Correction(self._guessed_since, shift if abs(shift) > TOLERANCE_MS else 0)
-        return ClockReading(cluster_time, cluster_time, correction=correction)
+        return ClockReading(now=cluster_time, certain=cluster_time, correction=correction)
 
     def write(self, rows: Rows, reading: ClockReading, changes: dict[bytes, bytes]) -> None:
         """Store rows that were made or corrected at this reading, in one write with the clock's own row."""
