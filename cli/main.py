@@ -121,8 +121,8 @@ def completion(shell: str) -> None:
 
 _SECTIONS = {
     "Cluster": (init, serve, status, health, web, invite, join, rejoin, members, tokens, transfer, certs, verify),
-    "Mail": (greylist, files, config, logs, quarantine, postfix),
-    "Records and jobs": (events, audit, notifications, lease),
+    "Mail": (greylist, files, logs, quarantine, postfix),
+    "Configuration, records and jobs": (config, events, audit, notifications, lease),
     "Installation over SSH": (setup, push, preflight, discover, add, artefact),
     "Backup, recovery and destruction": (backup, restore, recover, destroy),
     "This program": (version, completion),
