@@ -42,7 +42,7 @@ class MessageStore:
         self.limit = limit
         self._writing = threading.Lock()
         """This is held while a file changes."""
-        self._noting = threading.Lock()
+        self._files_lock = threading.Lock()
         """This is held while `_files` is used, so that no reader waits for a write to the disk."""
         self._files = FileSizes()
         self._unread: Iterator[os.DirEntry[str]] | None = None
@@ -61,7 +61,7 @@ class MessageStore:
         """Read the next names of the folder, and return True if more are left. Raises the errors of the storage."""
         if self._is_read:
             return False
-        with self._noting, refusals(self.folder):
+        with self._files_lock, refusals(self.folder):
             if not self._is_read:
                 self._read_step()
             return not self._is_read
@@ -72,25 +72,25 @@ class MessageStore:
     def has_noted(self, ident: str) -> bool:
         """Say whether a message is stored, without asking the disk. A file that was deleted by hand may still count."""
         self._read_all()
-        with self._noting:
+        with self._files_lock:
             return self._files.get(ident) is not None
 
     def ids(self) -> list[str]:
         """Return the ids of all messages, oldest first. A million take more than 100 MB."""
         self._read_all()
-        with self._noting:
+        with self._files_lock:
             return sorted(ident for group in range(GROUPS) for ident in self._files.ids(group))
 
     def find(self, fingerprint: str) -> str | None:
         """Return the id that ends with `fingerprint`, or None."""
         self._read_all()
-        with self._noting:
+        with self._files_lock:
             return self._files.find(fingerprint)
 
     def checksums(self) -> bytes:
         """Return the checksums by which another member finds out in which groups it has the same messages."""
         self._read_all()
-        with self._noting:
+        with self._files_lock:
             return self._files.checksums()
 
     def open(self, ident: str) -> BinaryIO:
@@ -189,7 +189,7 @@ class MessageStore:
         self._is_read = len(entries) < _NAMES_AT_ONCE
 
     def _note(self, ident: str, size: int | None) -> None:
-        with self._noting:
+        with self._files_lock:
             self._files.remove(ident)
             if size is not None:
                 self._files.add(ident, size)

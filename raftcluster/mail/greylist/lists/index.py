@@ -69,7 +69,9 @@ class KeyedEntries:
         for (effect, kind), group in groupby(self.rows, itemgetter(0, 1)):
             key = rules.list_of(effect), kind
             literals = self.literals.setdefault(key, {})
-            other_rows = self._add_networks(group) if kind == rules.CLIENT else group
+            other_rows: Iterable[Row] = group
+            if kind == rules.CLIENT:
+                other_rows = self._add_networks(other_rows)
             for row in other_rows:
                 pattern = row[2]
                 if "/" in pattern and rules.is_expression(pattern):
