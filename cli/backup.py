@@ -125,7 +125,7 @@ def _describe_missing(summary: raftcluster.backup.Summary) -> str:
 
 @contextmanager
 def _stored(file: Path) -> Iterator[Path]:
-    """`file`, or for - a temporary copy of standard input, since a backup is verified before it is used."""
+    """Yield `file`, or for - a temporary copy of standard input, since a backup is verified before it is used."""
     if str(file) != "-":
         yield file
         return

@@ -242,7 +242,7 @@ def transfer(node: str | None, reason: str) -> None:
 
 
 def _alarm_texts(status: NodeStatus) -> dict[str, str]:
-    """The alarms of all members, and those of this node that are too new to be among them.
+    """Return the alarms of all members, and those of this node that are too new to be among them.
 
     While the next step is about another cause, the alarms have no remedies of their own, which would compete with it.
     """

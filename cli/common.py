@@ -45,12 +45,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def data_directory() -> Path:
-    """The directory that the current command was given with -C."""
+    """Return the directory that the current command was given with -C."""
     return Path(click.get_current_context().obj)
 
 
 def control(timeout: float | None = None) -> Client:
-    """The client of the node that runs there. Nothing is connected before the first call."""
+    """Return the client of the node that runs there. Nothing is connected before the first call."""
     path = data_directory() / "control.sock"
     return Client(path) if timeout is None else Client(path, timeout=timeout)
 
@@ -218,7 +218,7 @@ class VariableOption(click.Option):
 
 
 def options(*each: Callable[[F], F]) -> Callable[[F], F]:
-    """Several options as one decorator, in the order of the help."""
+    """Combine several options into one decorator, in the order of the help."""
 
     def decorate(command: F) -> F:
         for option in reversed(each):
@@ -252,7 +252,7 @@ invitation_options = options(
 
 
 def author() -> str:
-    """The calling user, recorded as the author of a change."""
+    """Return the calling user, recorded as the author of a change."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):  # a user id without a name
@@ -260,7 +260,7 @@ def author() -> str:
 
 
 def json_or_text(value: str) -> Any:
-    """The value that `value` is as JSON (`5`, `true`, `"5"`, `[1, 2]`), otherwise the text itself."""
+    """Return the value that `value` is as JSON (`5`, `true`, `"5"`, `[1, 2]`), otherwise the text itself."""
     try:
         return json.loads(value)
     except (ValueError, RecursionError):
@@ -268,7 +268,7 @@ def json_or_text(value: str) -> Any:
 
 
 def secret(what: str) -> str:
-    """A secret from standard input, or from a prompt that does not echo. Never from the command line."""
+    """Read a secret from standard input, or from a prompt that does not echo. It never comes from the command line."""
     if sys.stdin.isatty():
         return str(click.prompt(what, hide_input=True, err=True))
     line = sys.stdin.readline(TYPED_BYTES + 1)
@@ -278,7 +278,10 @@ def secret(what: str) -> str:
 
 
 def read_token() -> str:
-    """An invitation's token from a prompt, or the first line of standard input that is neither empty nor a comment."""
+    """Read an invitation's token from a prompt, or from standard input.
+
+    There it is the first line that is neither empty nor a comment.
+    """
     if sys.stdin.isatty():
         return secret("token")
     content = b""
@@ -312,12 +315,12 @@ def terminal_progress() -> Callable[[str], None]:
 
 
 def confirmed(name: str | None) -> str:
-    """The cluster's name, which confirms an irreversible command; prompted for if `name` is None."""
+    """Return the cluster's name, which confirms an irreversible command. If `name` is None, prompt for it."""
     return name if name is not None else str(click.prompt("This cannot be undone. The cluster's name", err=True))
 
 
 def pages(fetch: Callable[[str], Mapping[str, Any]], field: str) -> Iterator[dict[str, Any]]:
-    """All records of a call that returns them page by page, in `field`, with the start of the next page."""
+    """Yield all records of a call that returns them page by page, in `field`, with the start of the next page."""
     after = ""
     while True:
         page = fetch(after)

@@ -63,7 +63,7 @@ class Moment(Time):
 
 
 def to_revision(moment: float) -> int:
-    """The revision at a `Moment`."""
+    """Return the revision at a `Moment`."""
     return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
@@ -72,7 +72,7 @@ def _text(entry: Mapping[str, Any] | None) -> str:
 
 
 def _shown(value: Any, key: str) -> Any:
-    """A shared file by its size, since it is compressed and may be large."""
+    """Return a value for display. A shared file is shown by its size, since it is compressed and may be large."""
     return f"({len(value)} bytes: see `files get`)" if isinstance(value, bytes) and _FILE.match(key) else value
 
 
@@ -198,7 +198,7 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
 
 
 def _parse(text: str, name: str) -> Any:
-    """The value of JSON, or the text itself if it does not begin as JSON."""
+    """Return the value of JSON, or the text itself if it does not begin as JSON."""
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:

@@ -52,7 +52,7 @@ def _complete_host(_ctx: click.Context, _param: click.Parameter, begun: str) -> 
 
 
 def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) -> F:
-    """The argument HOSTS and the options to find hosts and log in to them.
+    """Give a command the argument HOSTS, and the options to find hosts and log in to them.
 
     The command gets `wanted`, and `how`: the other arguments of `browse` and `examine`. At a terminal `prompt` asks
     for hosts if none are given; if its answer is empty, they are discovered.

@@ -130,7 +130,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
 
 
 def _to_setting(text: str, current: object) -> Any:
-    """The value of a setting, read by the type of its `current` one. The node judges it, and reads durations."""
+    """Return the value of a setting, read by the type of its `current` one. The node judges it, and reads durations."""
     value = json_or_text(text)
     if isinstance(current, bool):
         return to_switch(text, value)

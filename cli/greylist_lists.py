@@ -146,7 +146,7 @@ def _change_needed(change: Callable[[list[str]], int], needed: Callable[[], list
 
 
 def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
-    """The kind and the patterns that are meant."""
+    """Return the kind and the patterns that are meant."""
     if kind == "client":
         return kind, to_networks(given) or [to_client(given)]
     if kind == "client-name" or given.startswith("/"):

@@ -1,4 +1,4 @@
-"""`raftcluster greylist report`."""
+"""Defines the command `raftcluster greylist report`."""
 
 from __future__ import annotations
 

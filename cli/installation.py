@@ -44,7 +44,7 @@ def _checked_address(ctx: click.Context, param: click.Parameter, value: str) -> 
 
 
 def installation_options(command: F) -> F:
-    """Options of an installation. The command gets them as `way`, in place of the `how` of `host_options`."""
+    """Add the options of an installation. The command gets them as `way`, in place of the `how` of `host_options`."""
 
     @wraps(command)
     def collected(
@@ -93,7 +93,7 @@ def installation_options(command: F) -> F:
 
 
 def _accept(accepted: Sequence[str], host: str, keys: Sequence[raftcluster.HostKey]) -> list[raftcluster.HostKey]:
-    """The keys whose fingerprints were given; at a terminal, those that the user confirms."""
+    """Return the keys whose fingerprints were given; at a terminal, those that the user confirms."""
     for each in keys:
         progress(f"{output.text(host)} has the {each.kind} key {each.fingerprint}")
     if accepted or not sys.stdin.isatty():

@@ -45,7 +45,7 @@ class LogWriter(logging.Handler):
             self.handleError(record)
 
     def close(self) -> None:
-        """Write the lines that wait. Idempotent."""
+        """Write the lines that wait. A second call does nothing."""
         self._lines.put(None)
         self._thread.join(limits.DISK_HANG_SECONDS)
         super().close()

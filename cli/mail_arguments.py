@@ -10,13 +10,13 @@ from raftcluster.cli.common import options
 
 
 def to_client(given: str) -> str:
-    """The address or network in `mx.example.net[192.0.2.7]`, or `given` itself."""
+    """Return the address or network in `mx.example.net[192.0.2.7]`, or `given` itself."""
     found = re.fullmatch(r"[\w.-]*\[(?:ipv6:)?(.+)\]", given.strip(), re.IGNORECASE)
     return found[1] if found else given
 
 
 def to_host(given: str) -> str:
-    """`to_client`, and the first address of a network."""
+    """Do the same as `to_client`, but return the first address of a network."""
     return re.sub(r"/[0-9]{1,3}$", "", to_client(given))
 
 
@@ -30,7 +30,7 @@ def to_mailbox(given: str) -> str:
 
 
 def to_domain(given: str) -> str:
-    """The domain in `@domain` or `*@domain`, or `given` itself."""
+    """Return the domain in `@domain` or `*@domain`, or `given` itself."""
     return re.sub(r"^\*?@", "", given)
 
 

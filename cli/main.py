@@ -41,7 +41,7 @@ class _Main(Commands):
     """The group of all commands, with sections in its help."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Names in the order of the help."""
+        """Return the commands' names in the order of the help."""
         return list(self.commands)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -31,7 +31,7 @@ class Harmless(str):
 
 
 def is_json() -> bool:
-    """True if the current command was given --json."""
+    """Return True if the current command was given --json."""
     return bool(click.get_current_context().meta.get(JSON))
 
 
@@ -113,7 +113,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable
 
 
 def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:
-    """A function that prints records as a table of these fields."""
+    """Return a function that prints records as a table of these fields."""
     titles = [_title(column) for column in columns]
     return lambda rows: table(titles, [[_value(column, row.get(column)) for column in columns] for row in rows])
 
@@ -147,7 +147,7 @@ def document(value: Mapping[str, Any]) -> None:
 
 
 def text(value: Cell) -> str:
-    """The text of one cell."""
+    """Return the text of one cell."""
     if type(value) is str and value.isprintable():
         return value
     if isinstance(value, Harmless):
@@ -168,17 +168,20 @@ def text(value: Cell) -> str:
 
 
 def moment(milliseconds: float) -> str:
-    """Milliseconds since the epoch as a local date and time, with the name of the zone."""
+    """Return milliseconds since the epoch as a local date and time, with the name of the zone."""
     return datetime.fromtimestamp(milliseconds / 1000, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
 
 
 def stamp(seconds: float) -> str:
-    """The local date and time for a line of a log. The offset is part of the time, so that scripts count two words."""
+    """Return the local date and time for a line of a log.
+
+    The offset is part of the time, so that scripts count two words.
+    """
     return datetime.fromtimestamp(seconds, UTC).astimezone().isoformat(" ", "seconds")
 
 
 def address(record: Mapping[str, Any]) -> str:
-    """`host:port` of a record with these fields."""
+    """Return `host:port` of a record with these fields."""
     host = record["host"]
     return f"[{host}]:{record['port']}" if ":" in host else f"{host}:{record['port']}"
 
@@ -188,7 +191,10 @@ def _title(name: str) -> str:
 
 
 def _value(name: str, value: Cell) -> Cell:
-    """Times as dates, other values unchanged. Validity dates of certificates (`not_...`) are in seconds."""
+    """Return a time as a date, and any other value unchanged.
+
+    Validity dates of certificates (`not_...`) are in seconds.
+    """
     if isinstance(value, int | float):
         if name.endswith("_ms") or name in _TIMES:
             return moment(value) if value else None  # The time 0 stands for "never".

@@ -215,7 +215,7 @@ quarantine.add_command(upkeep.settings)
 
 
 def _readable(record: Mapping[str, Any]) -> dict[str, Any]:
-    """The record with addresses as text; bytes that are not UTF-8 are escaped."""
+    """Return the record with addresses as text; bytes that are not UTF-8 are escaped."""
     made = {name: _address(value) if name != "digest" else value for name, value in record.items()}
     if isinstance(made.get("recipients"), list):
         made["recipients"] = [_readable(each) for each in made["recipients"]]

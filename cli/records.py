@@ -111,7 +111,7 @@ def logs(
 
 
 def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Iterator[Mapping[str, Any]]:
-    """The batches. Their notices are printed, and `silent` has the members that do not answer."""
+    """Yield the batches. Their notices are printed, and `silent` has the members that do not answer."""
     for batch in batches:
         for node, reason in batch["notices"]:
             silent.add(node) if reason else silent.discard(node)

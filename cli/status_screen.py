@@ -59,7 +59,7 @@ def observers_line(status: NodeStatus) -> str:
 
 
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
-    """The screen's text, the most urgent first. Rates are since the status `before`, which is `seconds` old."""
+    """Return the screen's text, the most urgent first. Rates are since the status `before`, which is `seconds` old."""
     health = raftcluster.NodeHealth.from_status(status)
     lines = [f"{each.level.upper()} {each}" for each in health.alarms] or [f"OK {health.summary}"]
     table = [("member", "role", "link", "trails by")]

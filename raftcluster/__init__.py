@@ -195,7 +195,7 @@ _HOMES: typing.Final = {
     "raftcluster.server.call_server": "WorkerServer",
     "raftcluster.transport.interpreter": "set_interpreter",
 }
-"""Module -> the names above that it defines. They are imported when they are first used."""
+"""Maps each module to the names above that it defines. They are imported when they are first used."""
 
 if not typing.TYPE_CHECKING:  # Type checkers cannot compute it, and take `import name as name` for public.
     __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_HOMES.values()).split() + ["backup"]

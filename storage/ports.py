@@ -118,7 +118,7 @@ class Log(Protocol):
         """
 
     def submit(self, records: Sequence[Record]) -> int:
-        """Queue `records` and return their ticket. Tickets count from 1 for each opened log. Never blocks."""
+        """Queue `records` and return their ticket. Tickets count from 1 for each opened log. This never blocks."""
 
     def block(self) -> int:
         """Wait until all that was submitted is durable, and return the last ticket.

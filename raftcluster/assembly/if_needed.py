@@ -78,7 +78,7 @@ def listed_patterns(client: Client, effect: str, kind: str, patterns: Sequence[s
 def _entries(
     client: Client, effect: str, kind: str, patterns: Sequence[str]
 ) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """The entries in force that have one of the patterns, each with that pattern as it was given."""
+    """Yield the entries in force that have one of the patterns, each with that pattern as it was given."""
     given = {to_ascii(to_pattern(kind, each)): each for each in patterns}
     page = client.greylist.lists.show(consistency="linearizable")
     while True:

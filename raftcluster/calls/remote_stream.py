@@ -202,7 +202,7 @@ class RemoteIteration(Iteration[Value]):
 
 
 class AsyncRemoteIteration(AsyncIteration[Value]):
-    """`RemoteIteration` for asyncio."""
+    """Does the same as `RemoteIteration`, for asyncio."""
 
     def __init__(self, remote: RemoteCursor, cursor: Cursor[Value] | None = None) -> None:
         super().__init__(cursor or remote)

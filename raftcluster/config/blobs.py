@@ -1,4 +1,4 @@
-"""Values that are too large for a command, stored once each by the SHA-256 of their packed bytes. Pure.
+"""Values that are too large for a command, stored once each by the SHA-256 of their packed bytes.
 
 A large value is uploaded in parts, each by a command that may be repeated. It becomes visible with the change that sets
 a key to it, and is kept while a version of a key refers to it, also one in the history. A value without references is
@@ -11,6 +11,8 @@ Tables
     parts    digest + number (4) -> `limits.CONFIG_PART_BYTES` bytes, or in the last part the rest
     uploads  expires (8) + digest -> "", of values without references
     state    "uploading" -> the bytes of all values without references
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -60,20 +62,20 @@ class Blob(NamedTuple):
 
 
 def parts_of(packed: bytes) -> list[bytes]:
-    """The parts of a packed value."""
+    """Return the parts of a packed value."""
     return [
         packed[start : start + limits.CONFIG_PART_BYTES] for start in range(0, len(packed), limits.CONFIG_PART_BYTES)
     ]
 
 
 def read_blob(tables: ReadTables, digest: bytes) -> Blob | None:
-    """The large value with this digest, complete or not."""
+    """Return the large value with this digest, complete or not."""
     row = tables.get(BLOBS, digest)
     return None if row is None else Blob(*codec.unpack(row))
 
 
 def read_complete(tables: ReadTables, digest: bytes) -> Blob:
-    """The large value with this digest. Raises `BlobMissing` unless it is complete."""
+    """Return the large value with this digest. Raises `BlobMissing` unless it is complete."""
     blob = read_blob(tables, digest)
     if blob is None or not blob.items:
         raise BlobMissing(
@@ -85,7 +87,7 @@ def read_complete(tables: ReadTables, digest: bytes) -> Blob:
 
 
 def read_packed(tables: ReadTables, digest: bytes) -> bytes:
-    """The parts that are there, joined."""
+    """Return the parts that are there, joined."""
     return b"".join(part for _, part in _parts(tables, digest))
 
 

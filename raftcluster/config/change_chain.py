@@ -63,7 +63,7 @@ class Proof(NamedTuple):
 
 
 def read_proof(tables: ReadTables, position: ProofPosition) -> Proof:
-    """The result, once `position.done`."""
+    """Return the result of the proof, once `position.done` is true."""
     head = tables.get(STATE, HEAD) or NO_DIGEST
     return Proof(read_number(tables, DROPPED) + 1, read_revision(tables), head.hex(), position.bad, position.reason)
 
@@ -155,13 +155,13 @@ def _prove_rows(tables: ReadTables, position: ProofPosition, limit: int) -> Proo
 
 
 def _expected_digest(tables: ReadTables, revision: int) -> bytes | None:
-    """The digest of this change according to the next one."""
+    """Return the digest of this change according to the next one."""
     following = tables.get(CHANGES, NUMBER.pack(revision + 1))
     return tables.get(STATE, HEAD) if following is None else bytes(codec.unpack(following)[0])
 
 
 def _revision_of(version: bytes) -> int:
-    """The revision in a version; 0, which no change has, when it cannot be read."""
+    """Return the revision in a version; 0, which no change has, when it cannot be read."""
     try:
         revision = codec.unpack(version)[0]
     except (FrameError, TypeError, IndexError, KeyError):

@@ -25,7 +25,7 @@ class Difference(NamedTuple):
 
     key: str
     before: ConfigVersion | None
-    """None where it was not set."""
+    """This is None if the key was not set."""
     after: ConfigVersion | None
 
 
@@ -76,7 +76,10 @@ def differences(host: Host, first: int, second: int | None, prefix: str) -> list
 
 
 def reversal(found: Sequence[Difference]) -> tuple[list[list[Value]], list[list[Value]]]:
-    """The conditions and changes of a transaction that takes these differences back. Raises `Rejected` for too many."""
+    """Return the conditions and changes of a transaction that takes these differences back.
+
+    Raises `Rejected` for too many.
+    """
     if len(found) > limits.TRANSACTION_KEYS:
         text = f"{len(found)} keys would change, more than {limits.TRANSACTION_KEYS} at once"
         raise Rejected(text, subject="rollback", remedy="name a prefix")
@@ -97,10 +100,10 @@ def verify(host: Host) -> Proof:
 
 
 def newest_revision(host: Host) -> int:
-    """The newest revision that this node has applied."""
+    """Return the newest revision that this node has applied."""
     return host.query(NAME, lambda tables, _: read_revision(tables))
 
 
 def _packed(version: ConfigVersion | None) -> bytes:
-    """Comparable: in Python, `True` equals 1."""
+    """Return a form in which values can be compared. They cannot be compared directly, since `True` equals 1."""
     return b"" if version is None else codec.pack(version.value)

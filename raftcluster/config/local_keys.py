@@ -33,8 +33,8 @@ class LocalRows(Protocol):
 class LocalConfig:
     """Values of one node, such as schedules: `node.config.local`.
 
-    They have no revision and no history. Thread: any; a change is on this node's disk when its call returns. Raises
-    `Rejected` for other keys and values, and the storage's errors (`StorageFull`, `StorageFailed`).
+    They have no revision and no history. Any thread may use them. A change is on this node's disk when its call
+    returns. Raises `Rejected` for other keys and values, and the storage's errors (`StorageFull`, `StorageFailed`).
     """
 
     def __init__(self, rows: LocalRows) -> None:
@@ -71,17 +71,17 @@ class LocalConfig:
             call()
 
     def get(self, key: str, default: Value = None) -> Value:
-        """The value of `key`, or `default` when it is not set."""
+        """Return the value of `key`, or `default` when it is not set."""
         check_local_key(key)
         row = self._rows.get(key.encode())
         return default if row is None else unpack(row)
 
     def keys(self, prefix: str = "local/") -> list[str]:
-        """The keys that are set here and begin with `prefix`, in order."""
+        """Return the keys that are set here and begin with `prefix`, in order."""
         return [key.decode() for key in self._rows.keys(prefix.encode("utf-8", "replace"))]
 
     def values(self, prefix: str) -> dict[str, Value]:
-        """The values below `prefix` by key. The storage is not created for it."""
+        """Return the values below `prefix` by key. The storage is not created for it."""
         rows = self._rows.keys(prefix.encode()) if self._rows.begun else []
         found = ((key, self._rows.get(key)) for key in rows)
         return {key.decode(): unpack(row) for key, row in found if row is not None}

@@ -1,4 +1,4 @@
-"""The replicated configuration: values by key, with one revision counter for all of them. Pure.
+"""The replicated configuration: values by key, with one revision counter for all of them.
 
 Tables
     values   key -> version: [revision, kind, content, author, reason, node, time, number]. The number counts the key's
@@ -31,6 +31,8 @@ may be missing, and the reader must start again from the values.
 
 Schemas are data of the cluster: all nodes validate by the same ones, whatever their programs are. A schema of a lower
 version than the known one is ignored, so nodes can be upgraded one by one.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -89,11 +91,11 @@ PIECES_FEATURE: Final = "raftcluster.config-pieces"
 FEATURES: Final = FeatureTable({PIECES_FEATURE: ["config command piece"]})
 
 PLAIN, DELETED, BLOB = range(3)
-"""Kinds of versions."""
+"""A version is of one of these kinds."""
 LAST: Final = b"revision"
-"""In `state`: the newest revision."""
+"""This key of the table `state` has the newest revision."""
 HEAD: Final = b"head"
-"""In `state`: the digest of the newest change."""
+"""This key of the table `state` has the digest of the newest change."""
 DROPPED: Final = b"dropped"
 """In `state`: the newest revision that is no longer listed."""
 LISTED: Final = b"listed"
@@ -163,7 +165,7 @@ class ApplyReport(NamedTuple):
 
 
 class ConfigMachine(GatedMachine):
-    """A `raftcluster.machine.StateMachine`."""
+    """Applies the commands of the configuration. It is a `raftcluster.machine.StateMachine`."""
 
     name = NAME
     schema = 3
@@ -248,14 +250,14 @@ class ConfigMachine(GatedMachine):
 
 
 def read_reports(tables: ReadTables) -> list[ApplyReport]:
-    """The reports of all nodes, by node id."""
+    """Return the reports of all nodes, by node id."""
     return [
         ApplyReport(key.decode(), *codec.unpack(row)) for key, row in tables.scan(REPORTS, limit=core_limits.SCAN_ROWS)
     ]
 
 
 def read_effective(tables: ReadTables, prefix: str, node: str) -> dict[str, tuple[str, int]]:
-    """By each key with `prefix`: the key or override whose value applies on `node`, and its revision."""
+    """Map each key with `prefix` to the key or override whose value applies on `node`, and to its revision."""
     found: dict[str, tuple[str, int]] = {}
     for start in (prefix, override(node, prefix)):
         for key, row in read_values(tables, start):
@@ -265,37 +267,37 @@ def read_effective(tables: ReadTables, prefix: str, node: str) -> dict[str, tupl
 
 
 def read_revision(tables: ReadTables) -> int:
-    """The revision of the newest change; 0 when there was none."""
+    """Return the revision of the newest change, or 0 when there was none."""
     return read_number(tables, LAST)
 
 
 def read_kept(tables: ReadTables, name: bytes) -> KeyHistory:
-    """The extent of the history of the key `name`."""
+    """Return the extent of the history of the key `name`."""
     row = tables.get(KEPT, name)
     return KeyHistory() if row is None else KeyHistory(*codec.unpack(row))
 
 
 def read_entry(tables: ReadTables, key: str) -> ConfigVersion | None:
-    """The current version of `key`; None when it is not set."""
+    """Return the current version of `key`, or None when it is not set."""
     row = tables.get(VALUES, key.encode())
     return None if row is None else entry_of(tables, key, row)
 
 
 def entry_of(tables: ReadTables, key: str, row: bytes) -> ConfigVersion:
-    """A row of `values` or `history` with its value, however large."""
+    """Return a row of `values` or `history` with its value, however large."""
     revision, kind, content, author, reason, node, time, number = codec.unpack(row)
     value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
     return ConfigVersion(key, revision, value, author, reason, node, time, number, kind == DELETED)
 
 
 def size_of(row: bytes) -> int:
-    """The bytes of a version with its value."""
+    """Return the bytes of a version with its value."""
     _, kind, content, *_ = codec.unpack(row)
     return len(row) + (content[1] if kind == BLOB else 0)
 
 
 def read_values(tables: ReadTables, prefix: str) -> Iterator[tuple[str, bytes]]:
-    """All rows of `values` whose keys begin with `prefix`, in order."""
+    """Yield all rows of `values` whose keys begin with `prefix`, in order."""
     start = prefix.encode()
     while rows := tables.scan(VALUES, start, prefix.encode() + _END, limit=core_limits.SCAN_ROWS):
         yield from ((name.decode(), row) for name, row in rows)
@@ -303,13 +305,13 @@ def read_values(tables: ReadTables, prefix: str) -> Iterator[tuple[str, bytes]]:
 
 
 def read_keys(tables: ReadTables, prefix: str, after: str, limit: int) -> list[str]:
-    """Up to `limit` keys that begin with `prefix` and come after `after`, in order."""
+    """Return up to `limit` keys that begin with `prefix` and come after `after`, in order."""
     start = max(prefix.encode(), after.encode() + b"\0" if after else b"")
     return [key.decode() for key, _ in tables.scan(VALUES, start, prefix.encode() + _END, limit=limit)]
 
 
 def read_history(tables: ReadTables, key: str, limit: int) -> list[ConfigVersion]:
-    """The newest `limit` versions of `key`, newest first."""
+    """Return the newest `limit` versions of `key`, newest first."""
     start = key.encode() + b"\0"
     rows = tables.scan(HISTORY, start, key.encode() + b"\1", limit=core_limits.HISTORY_REVISIONS)
     return [entry_of(tables, key, row) for _, row in rows[::-1][: max(0, limit)]]
@@ -328,7 +330,7 @@ def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> Cha
 
 
 def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> ChangePage:
-    """The changes of keys with `prefix` before the revision `before`, newest first; `reached` is 1 at the end.
+    """Return the changes of keys with `prefix` before the revision `before`, newest first; `reached` is 1 at the end.
 
     The page ends with the revision that exceeds `limit` or `CONFIG_PAGE_BYTES`, or after `SCAN_ROWS` revisions.
     """
@@ -367,7 +369,10 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
 
 
 def read_revision_at(tables: ReadTables, time: int) -> int:
-    """The newest revision at cluster time `time`, in milliseconds. Raises `Forgotten` when it is no longer listed."""
+    """Return the newest revision at cluster time `time`, in milliseconds.
+
+    Raises `Forgotten` when it is no longer listed.
+    """
 
     def time_of(revision: int) -> int:
         row = tables.get(CHANGES, NUMBER.pack(revision))
@@ -382,7 +387,7 @@ def read_revision_at(tables: ReadTables, time: int) -> int:
 
 
 def read_schema(tables: ReadTables, key: str) -> Schema | None:
-    """The schema that applies to `key` and its overrides."""
+    """Return the schema that applies to `key` and its overrides."""
     name = shared_key(key)
     while name:
         row = tables.get(SCHEMAS, name.encode())
@@ -393,12 +398,15 @@ def read_schema(tables: ReadTables, key: str) -> Schema | None:
 
 
 def read_schemas(tables: ReadTables) -> list[Schema]:
-    """All schemas, by prefix."""
+    """Return all schemas, by prefix."""
     return [Schema(key.decode(), *codec.unpack(row)) for key, row in tables.scan(SCHEMAS, limit=core_limits.SCAN_ROWS)]
 
 
 def _page(tables: ReadTables, rows: Iterable[tuple[bytes, bytes]], prefix: str, limit: int, end: int) -> ChangePage:
-    """The versions that were made by these rows of `changes` and are still kept. `end` is the last row's revision."""
+    """Return the versions that were made by these rows of `changes` and are still kept.
+
+    `end` is the last row's revision.
+    """
     found: list[ConfigVersion] = []
     size = 0
     for revision, change in rows:
@@ -561,7 +569,7 @@ def _forget(tables: Tables, stamp: bytes) -> None:
 
 
 def digest_of(row: bytes) -> bytes:
-    """The digest of a version, or of a change with its revision."""
+    """Return the digest of a version, or of a change with its revision."""
     return sha256(row).digest()
 
 
@@ -598,7 +606,7 @@ def _register(tables: Tables, prefix: Value, version: Value, document: Value) ->
 
 
 def _overriding(tables: ReadTables) -> Iterator[str]:
-    """The names of the nodes with overrides. Raises `Rejected` for more than `SCAN_ROWS`."""
+    """Yield the names of the nodes with overrides. Raises `Rejected` for more than `SCAN_ROWS`."""
     start = f"{NODES}/".encode()
     stop = f"{NODES}0".encode()
     for _ in range(core_limits.SCAN_ROWS):
@@ -630,7 +638,7 @@ def malformed() -> Rejected:
 
 
 def _check_version(version: list[object]) -> int:
-    """The version's revision."""
+    """Check a stored version, and return its revision."""
     revision, kind, content, author, reason, node, time, number = version
     _check_numbers(revision, time, number)
     _check(type(node) is str)

@@ -55,7 +55,7 @@ ReadChanged = Callable[[str, Versions | None], PrefixValues]
 
 
 def read_changed(host: Host, prefix: str, known: Versions | None) -> PrefixValues:
-    """The values below `prefix` that apply on this node; they are left out if their versions are the `known` ones."""
+    """Return the values below `prefix` that apply on this node, unless their versions are the `known` ones."""
 
     def read(tables: ReadTables, now: int) -> PrefixValues:
         effective = read_effective(tables, prefix, host.name)
@@ -110,7 +110,10 @@ class _Target:
 
 
 class ConfigReconciler(Background):
-    """Calls a process's registered functions on one thread, which begins with the first of them. Thread: any."""
+    """Calls a process's registered functions on one thread, which begins with the first of them.
+
+    Any thread may use it.
+    """
 
     def __init__(
         self, name: str, read: ReadChanged, report: Callable[[int, str], None], confirm: Callable[[], object]

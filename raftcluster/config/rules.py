@@ -1,4 +1,7 @@
-"""The keys and values that the configuration accepts, and its errors. Pure."""
+"""The keys and values that the configuration accepts, and its errors.
+
+This module is pure: it uses no clock and does no input or output.
+"""
 
 from __future__ import annotations
 
@@ -126,12 +129,12 @@ def check_revision(revision: Value) -> None:
 
 
 def is_local(key: str) -> bool:
-    """True for keys that belong to one node."""
+    """Return True for keys that belong to one node."""
     return key.startswith(f"{LOCAL}/")
 
 
 def shared_key(key: str) -> str:
-    """The key that `key` overrides, or itself."""
+    """Return the key that `key` overrides, or itself."""
     return key.split("/", 2)[2] if key.startswith(f"{NODES}/") and key.count("/") > 1 else key
 
 
@@ -172,7 +175,7 @@ def pack_value(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> bytes:
 
 
 def weigh(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> tuple[bytes, int]:
-    """`pack_value`, and the number of items."""
+    """Return the result of `pack_value`, and the number of items in the value."""
     items = _count(value, 0, core_limits.NESTING - 4, set())  # commands put it into lists of their own
     try:
         packed = codec.pack(value)

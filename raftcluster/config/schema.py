@@ -96,7 +96,7 @@ def check_setting(document: Document, prefix: str, key: str, value: Value, valid
 
 
 def _problem(schema: Document, value: Value, validation: Validation) -> str | None:
-    """The first problem, beginning with its place in the value; None when the value is valid."""
+    """Return the first problem, beginning with its place in the value, or None when the value is valid."""
     validation.step()
     types = schema.get("type")
     if types is not None:

@@ -51,7 +51,7 @@ log = logging.getLogger("raftcluster.config")
 
 
 class TypedSettings:
-    """The types that this process has registered. Thread: any."""
+    """The types that this process has registered. Any thread may use it."""
 
     def __init__(
         self,
@@ -243,7 +243,10 @@ def check_required(
 
 
 def read_values(host: Host, /, prefix: str, node: str | None, consistency: Consistency) -> dict[str, Value]:
-    """The values below `prefix` by name: those that apply on `node`, with None on this one, with "" the cluster's."""
+    """Return the values below `prefix` that apply on `node`, by their names.
+
+    None stands for this node, and "" for the cluster's values without any override.
+    """
     node = host.name if node is None else node
 
     def read(tables: ReadTables, now: int) -> dict[str, Value]:
@@ -361,7 +364,10 @@ def _is_parsed(annotation: Any) -> bool:
 
 
 def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
-    """A `model` with these values by name, and its defaults. Raises `InvalidValue` with the model's own message."""
+    """Return a `model` with these values by name, and its defaults.
+
+    Raises `InvalidValue` with the model's own message.
+    """
     if (names := _only_names(model)) is not None:  # The other values belong to another version of the type.
         values = {name: value for name, value in values.items() if name in names}
     invalid: type[Exception] = ValueError  # This is the base of pydantic's error, but only lately of msgspec's.
@@ -396,7 +402,10 @@ def _describe(error: Any) -> str:
 
 
 def _inherits(model: object, library: str, base: str) -> bool:
-    """True for a subclass of the library's class `base`. The library was imported, if the program has such a class."""
+    """Return True for a subclass of the library's class `base`.
+
+    The library was imported, if the program has such a class.
+    """
     module = sys.modules.get(library)
     return module is not None and isinstance(model, type) and issubclass(model, getattr(module, base))
 

@@ -65,7 +65,7 @@ class Event:
         return self.kind.text.format(**{name: _shown(value) for name, value in self.fields.items()})
 
     def record(self) -> dict[str, Any]:
-        """The JSON object of the event file and of `raftcluster events --json`."""
+        """Return the JSON object of the event file and of `raftcluster events --json`."""
         return {
             "sequence": self.sequence,
             "time": self.time,
@@ -82,7 +82,7 @@ class Event:
 
 
 def utc_time(milliseconds: int) -> str:
-    """A cluster time as fields of events have it."""
+    """Return a cluster time as fields of events have it."""
     return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
@@ -469,4 +469,4 @@ CATALOGUE: Final = {
         ),
     )
 }
-"""By name."""
+"""Maps the name of each kind of event to that kind."""

@@ -28,10 +28,10 @@ EVENT_LOGS: Final = 4
 
 
 class EventLog:
-    """The writer of one file. Thread: any. Raises `OSError` if the disk fails."""
+    """The writer of one file. Any thread may use it. Raises `OSError` if the disk fails."""
 
     def __init__(self, path: Path, *, limit_bytes: int = EVENT_LOG_BYTES) -> None:
-        """Opens and creates nothing before the first `append`."""
+        """No file is opened or created before the first `append`."""
         self.path = path
         self._limit_bytes = limit_bytes
         self._lock = threading.Lock()
@@ -53,7 +53,7 @@ class EventLog:
             return self._sequence
 
     def close(self) -> None:
-        """Close the file. Idempotent; `append` opens it again."""
+        """Close the file if it is open. `append` opens it again."""
         with self._lock:
             self._shut()
 
@@ -100,14 +100,14 @@ class EventLog:
 
 
 def encode(record: Mapping[str, Any]) -> bytes:
-    """A line of the file. Raises `ValueError` for values that JSON does not have."""
+    """Return a line of the file. Raises `ValueError` for values that JSON does not have."""
     body = json.dumps(record, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
     data = body.encode("utf-8", "replace")
     return b"%08x %s\n" % (zlib.crc32(data), data)
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
-    """The record of a line; None if its checksum is wrong."""
+    """Return the record of a line, or None if its checksum is wrong."""
     checksum, _, data = line.rstrip(b"\n").partition(b" ")
     if checksum != b"%08x" % zlib.crc32(data):
         return None
@@ -116,13 +116,13 @@ def decode(line: bytes) -> dict[str, Any] | None:
 
 
 def files(path: Path) -> list[Path]:
-    """The existing files of one log, the rotated ones included, oldest first."""
+    """Return the existing files of one log, the rotated ones included, oldest first."""
     rotated = [_rotated(path, number) for number in range(EVENT_LOGS, 0, -1)]
     return [each for each in (*rotated, path) if each.exists()]
 
 
 def read(path: Path) -> Iterator[dict[str, Any]]:
-    """All intact records, oldest first. Safe while a node writes. Raises `OSError`."""
+    """Yield all intact records, oldest first. Safe while a node writes. Raises `OSError`."""
     for file in files(path):
         with file.open("rb") as lines:
             yield from (record for line in lines if (record := decode(line)) is not None)
@@ -156,7 +156,7 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
 
 
 def last_sequence(path: Path) -> int:
-    """The number of the newest event, 0 if there is none."""
+    """Return the number of the newest event, 0 if there is none."""
     for file in reversed(files(path)):
         with file.open("rb") as lines:
             numbers = [int(record.get("sequence", 0)) for line in lines if (record := decode(line)) is not None]

@@ -24,7 +24,7 @@ UNWRITTEN_EVENTS: Final = 1_000
 
 
 class Recorder:
-    """Thread: any but the tick thread, because recording waits for the disk."""
+    """Records the node's events. Any thread but the tick thread may use it, because recording waits for the disk."""
 
     def __init__(
         self,
@@ -112,6 +112,6 @@ class Recorder:
         return event
 
     def close(self) -> None:
-        """Close the file. Idempotent."""
+        """Close the file. A second call does nothing."""
         self.file.close()
         self._job.close()

@@ -35,7 +35,7 @@ SYNC_SECONDS: Final = 10.0
 LATE_SECONDS: Final = 60.0
 """Log daemons stamp a message when it arrives, so an older one says its time in its text."""
 FACILITY: Final = 3
-"""daemon"""
+"""This is syslog's facility `daemon`."""
 ENTERPRISE: Final = "raftcluster@32473"
 """SD-ID; RFC 5612 reserves 32473 for examples, and the project has no number of its own."""
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
@@ -43,7 +43,7 @@ _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep",
 
 @dataclass(frozen=True, slots=True)
 class SystemLog:
-    """The sockets are looked for at each event, since daemons come and go. Thread: any."""
+    """The sockets are looked for at each event, since daemons come and go. Any thread may use it."""
 
     journal: str | None = JOURNAL
     syslog: str | None = SYSLOG
@@ -52,7 +52,7 @@ class SystemLog:
     facility: int = FACILITY
 
     def system(self) -> str:
-        """The log that would take an event now: "the journal", "syslog", or ""."""
+        """Return the log that would take an event now: "the journal", "syslog", or ""."""
         if self.journal is not None and os.path.exists(self.journal):
             return "the journal"
         return "syslog" if self.syslog is not None and os.path.exists(self.syslog) else ""
@@ -90,7 +90,10 @@ class SystemLog:
         return done.returncode == 0
 
     def _send(self, path: str, data: bytes, *, is_large_allowed: bool = False) -> bool:
-        """False if nothing listens at `path`, its queue is full, or this process has no descriptor left."""
+        """Send a datagram.
+
+        Return False if nothing listens at `path`, its queue is full, or this process has no descriptor left.
+        """
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
                 sender.connect(path)
@@ -110,7 +113,10 @@ class SystemLog:
 
 
 def journal_datagram(event: Event, facility: int = FACILITY, suffix: str = "") -> bytes:
-    """The event in the journal's native protocol. `journalctl MESSAGE_ID=...` finds events by the id of their kind."""
+    """Return the event in the journal's native protocol.
+
+    `journalctl MESSAGE_ID=...` finds events by the id of their kind.
+    """
     return b"".join(_journal_field(name, value) for name, value in _journal_fields(event, facility, suffix))
 
 
@@ -124,7 +130,7 @@ def _origin_fields(program: str, facility: int, seconds: float) -> dict[str, str
 
 
 def iso_time(seconds: float) -> str:
-    """A time as RFC 5424 has it."""
+    """Return a time as RFC 5424 has it."""
     return datetime.fromtimestamp(seconds, UTC).isoformat("T", "microseconds").replace("+00:00", "Z")
 
 
@@ -153,7 +159,7 @@ def _journal_field(name: str, value: str) -> bytes:
 
 
 def syslog_line(event: Event, pid: int, facility: int = FACILITY, suffix: str = "") -> bytes:
-    """The event as a local syslog daemon reads it, without a line end."""
+    """Return the event as a local syslog daemon reads it, without a line end."""
     fields = {
         "event": event.kind.name,
         "id": event.kind.id,
@@ -168,7 +174,7 @@ def syslog_line(event: Event, pid: int, facility: int = FACILITY, suffix: str = 
 
 
 def syslog_time(seconds: float) -> str:
-    """A time as syslog(3) writes it."""
+    """Return a time as syslog(3) writes it."""
     at = time.localtime(seconds)  # RFC 3164: local time, with English months whatever the process's locale
     return f"{_MONTHS[at.tm_mon - 1]} {at.tm_mday:2d} {at.tm_hour:02d}:{at.tm_min:02d}:{at.tm_sec:02d}"
 
@@ -181,5 +187,5 @@ def _syslog_value(value: Field) -> str:
 
 
 def escaped(value: str) -> str:
-    """A printable value of structured data: RFC 5424, 6.3.3."""
+    """Return a printable value of structured data: RFC 5424, 6.3.3."""
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("]", "\\]")

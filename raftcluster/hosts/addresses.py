@@ -1,4 +1,7 @@
-"""Syntax of host names and IP addresses. Pure."""
+"""Syntax of host names and IP addresses.
+
+This module is pure: it uses no clock and does no input or output.
+"""
 
 from __future__ import annotations
 

@@ -434,7 +434,7 @@ class _Session:
             )
 
     def examine(self, new: Sequence[CheckedHost]) -> Report:
-        """The preflight checks of hosts without a node."""
+        """Run the preflight checks of the hosts without a node."""
         report = checks.examine(
             replace(self.checked, hosts=tuple(new)),
             lambda each: shell_of(each, self._login, self._way.password),

@@ -204,7 +204,7 @@ def look_at(
 
 
 def shell_of(candidate: Candidate, login: Login, password: str = "") -> Shell:
-    """The shell of a host, through SSH unless it is this host; as root if there is a `password` for sudo."""
+    """Return the shell of a host, through SSH unless it is this host; as root if there is a `password` for sudo."""
     shell = LocalShell() if candidate.here else ssh_to(candidate, login)
     return Sudo(shell, password) if password else shell
 

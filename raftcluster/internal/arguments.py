@@ -125,7 +125,7 @@ def host_of(address: str) -> str:
 
 
 def is_address(text: str) -> bool:
-    """True for an IP address."""
+    """Return True for an IP address."""
     try:
         ip_address(text)
     except ValueError:
@@ -134,12 +134,12 @@ def is_address(text: str) -> bool:
 
 
 def plain_name(name: str) -> str:
-    """A host name as it is compared: in lower case, without the root's dot."""
+    """Return a host name as it is compared: in lower case, without the root's dot."""
     return name.strip().lower().rstrip(".")
 
 
 def to_names(given: Iterable[str]) -> list[str]:
-    """A list of names; a single one is not split into its letters."""
+    """Return a list of names; a single one is not split into its letters."""
     return [given] if isinstance(given, str) else list(given)
 
 
@@ -189,7 +189,7 @@ def to_count(given: object, name: str) -> int:
 
 
 def to_staleness(consistency: Any) -> float | None:
-    """The seconds that a read which is not `local` may trail; None for a linearizable one."""
+    """Return the seconds that a read which is not `local` may trail, or None for a linearizable one."""
     if consistency == "linearizable":
         return None
     try:
@@ -235,7 +235,10 @@ def to_text(content: bytes) -> str:
 
 
 def wide_encoding(content: bytes) -> str | None:
-    """UTF-32 or UTF-16, if the content begins with their byte order mark, or mostly with ASCII characters in them."""
+    """Return the content's encoding if that is UTF-32 or UTF-16.
+
+    It is recognised by a byte order mark, or by a beginning that has mostly ASCII characters in that encoding.
+    """
     for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
         head = content[:256].decode(encoding, "replace")
         if head.startswith("\ufeff") or 2 * sum("\t" <= sign <= "~" for sign in head) > len(head):
@@ -266,5 +269,5 @@ def check_not_async(name: str, function: object) -> None:
 
 
 def invalid(name: str, given: object, remedy: str) -> Rejected:
-    """The error for the parameter `name`."""
+    """Return the error for the parameter `name`."""
     return Rejected(f"{name}={given!r:.80} is invalid", subject=name, remedy=remedy)

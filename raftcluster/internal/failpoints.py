@@ -62,7 +62,7 @@ NAMES: Final = {
     "destroy.wipe.directory": "the empty directory is left",
     "destroy.wipe.after": "it is removed, which is not durable",
 }
-"""Name -> the state at that moment."""
+"""Maps the name of each failpoint to the state at that moment."""
 
 
 _armed: str | None = None
@@ -71,7 +71,7 @@ _passes: Iterator[int] = iter(())
 
 
 def reach(name: str) -> None:
-    """Kill the process if `name` is armed. Thread: any."""
+    """Kill the process if `name` is armed. Any thread may call this."""
     if _armed is not None and _armed == name and next(_passes, None) == 0:
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -91,7 +91,7 @@ def arm(name: str | None, count: int = 1) -> None:
 
 
 def environment() -> dict[str, str]:
-    """The environment that arms a child process like this one."""
+    """Return the environment that arms a child process like this one."""
     return {} if _armed is None else {VARIABLE: _armed}
 
 

@@ -1,8 +1,10 @@
-"""Additions to what is replicated, each with its feature, and the gate that hides them until that is enabled. Pure.
+"""Additions to what is replicated, each with its feature, and the gate that hides them until that is enabled.
 
 Any member can put any command into the log, and results are replicated state, down to the text of a rejection. So
 before a feature is enabled, a state machine answers exactly as a version without it does. `membership.features` says
 how features are enabled, and CONTRIBUTING.md how to add one.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

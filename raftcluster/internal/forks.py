@@ -24,7 +24,10 @@ from weakref import WeakKeyDictionary
 T = TypeVar("T")
 
 _descriptors: Final[dict[int, tuple[int, int]]] = {}
-"""Descriptor -> device and inode of its file. Entries are not removed: a number that was reused has another inode."""
+"""Maps each descriptor to the device and inode of its file.
+
+Entries are not removed: a number that was reused has another inode.
+"""
 _paths: Final[set[str]] = set()
 """Files whose path begins with one of these are released, too."""
 _listeners: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
@@ -37,7 +40,7 @@ _locks: Final[dict[int, threading.RLock]] = {}
 
 
 def release(descriptor: int) -> None:
-    """Release `descriptor`, a socket or file, in processes that are forked from now on. Thread: any."""
+    """Release `descriptor`, a socket or file, in processes that are forked from now on. Any thread may call this."""
     _watch()
     _descriptors[descriptor] = _file(descriptor)
 
@@ -57,13 +60,13 @@ def forget_files(paths: Collection[str]) -> None:
 
 
 def on_fork(owner: T, listener: Callable[[T], None]) -> None:
-    """Call `listener(owner)` in processes that are forked while `owner` exists. Thread: any."""
+    """Call `listener(owner)` in processes that are forked while `owner` exists. Any thread may call this."""
     _watch()
     _listeners[owner] = listener
 
 
 def notice() -> None:
-    """If this process is a fork that has not released what it has inherited, do that now. Thread: any."""
+    """If this process is a fork that has not released what it has inherited, do that now. Any thread may call this."""
     global _process, _releasing_process
     process = os.getpid()
     if process == _process:

@@ -33,7 +33,10 @@ FORMER: Final = {
     "raftcluster.server.client": "raftcluster.assembly.client",
     "raftcluster.version": "raftcluster.internal.version",
 }
-"""Former name -> current name. A former package needs a line, above its modules, only if it had names of its own."""
+"""Maps each former name to the current one.
+
+A former package needs a line, above its modules, only if it had names of its own.
+"""
 _PRESENT_PACKAGES: Final = ("raftcluster.server",)
 """These packages have lost a module, but are still there. Importing one loads nothing else."""
 

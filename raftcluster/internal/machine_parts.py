@@ -1,4 +1,4 @@
-"""Pure building blocks of the state machines: counters in the table `state`, checks of fields, errors by codes."""
+"""Has pure parts that state machines share: counters in the table `state`, checks of fields, and errors by code."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_./@-]*", re.ASCII)
 
 
 def read_number(tables: ReadTables, name: bytes) -> int:
-    """A counter in `state`; 0 when it was never written."""
+    """Return a counter in `state`, or 0 when it was never written."""
     row = tables.get(STATE, name)
     return 0 if row is None else int(NUMBER.unpack(row)[0])
 
@@ -36,7 +36,7 @@ def milliseconds(seconds: float) -> int:
 
 
 def is_name(name: Value, most: int) -> bool:
-    """At most `most` letters, digits and `_ . / @ -`, beginning with a letter or digit."""
+    """Return True for at most `most` letters, digits and `_ . / @ -` that begin with a letter or digit."""
     return type(name) is str and len(name) <= most and _NAME.fullmatch(name) is not None
 
 

@@ -42,7 +42,7 @@ class _ScopedTables:
 
 
 def run_scoped(read: Callable[[ReadTables, int], T], tables: ReadTables, time: int) -> T:
-    """The result of `read(tables, time)`. Its tables raise `Rejected` afterwards, and on other threads."""
+    """Return the result of `read(tables, time)`. Its tables raise `Rejected` afterwards, and on other threads."""
     scoped = _ScopedTables(tables)
     try:
         return read(scoped, time)

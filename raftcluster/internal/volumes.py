@@ -16,7 +16,7 @@ SYSTEM_NAMES: Final = ("lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.
 
 
 def own_names(folder: Path) -> set[str]:
-    """The names in a folder that are not the file system's. Raises `OSError`."""
+    """Return the names in a folder that are not the file system's. Raises `OSError`."""
     return {entry.name for entry in folder.iterdir()}.difference(SYSTEM_NAMES)
 
 

@@ -1,4 +1,4 @@
-"""Leases: each name has at most one holder at any moment of cluster time. Pure.
+"""Leases: each name has at most one holder at any moment of cluster time.
 
 Tables
     leases    name -> [token, node id, node name, since, expires, kept until, released]
@@ -12,6 +12,8 @@ Commands
 
 A token is greater than all earlier ones, of any name, also when their rows are gone. A lease is held while the time is
 before `expires`. One that is released early is kept from others until `kept until`.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -87,7 +89,7 @@ class Tenure(NamedTuple):
 
 
 class LeaseMachine(GatedMachine):
-    """A `raftcluster.machine.StateMachine`."""
+    """Applies the commands of the leases. It is a `raftcluster.machine.StateMachine`."""
 
     name = NAME
     schema = 1
@@ -168,13 +170,13 @@ def check_times(term_ms: Value, at_least_ms: Value) -> None:
 
 
 def read_lease(tables: ReadTables, name: str) -> Tenure | None:
-    """The last known holder of `name`."""
+    """Return the last known holder of `name`."""
     row = tables.get(LEASES, name.encode())
     return None if row is None else Tenure(name, *codec.unpack(row))
 
 
 def read_leases(tables: ReadTables, after: str, limit: int) -> list[Tenure]:
-    """Up to `limit` leases with names after `after`, in order; some may have ended."""
+    """Return up to `limit` leases with names after `after`, in order; some may have ended."""
     rows = tables.scan(LEASES, after.encode() + b"\0" if after else b"", limit=limit)
     return [Tenure(name.decode(), *codec.unpack(row)) for name, row in rows]
 
@@ -214,7 +216,7 @@ def _renew(tables: Tables, time: int, name: str, token: Value, term: int) -> int
 
 
 def _held(tables: Tables, time: int, name: str, token: Value) -> Tenure | None:
-    """The lease, if it is held under `token`."""
+    """Return the lease, if it is held under `token`."""
     held = read_lease(tables, name)
     if held is None or held.released or time >= held.expires or type(token) is not int or held.token != token:
         return None

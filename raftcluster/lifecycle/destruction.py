@@ -54,7 +54,10 @@ UNREACHED: Final = (
 
 
 class ClusterDestruction:
-    """One per node. Thread: any but the tick thread. Errors as those of `Members`."""
+    """Does a node's part in destroying the cluster.
+
+    Any thread but the tick thread may use it. Its errors are those of `Members`.
+    """
 
     def __init__(
         self,
@@ -97,7 +100,9 @@ class ClusterDestruction:
             check_nobody_away(view, self._quorum(), "the tombstone")
 
     def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
-        """The plan of each node: "node", "node_id", "reached", and its "steps" in their order. Changes nothing.
+        """Return the plan of each node: "node", "node_id", "reached", and its "steps" in their order.
+
+        This changes nothing.
 
         Raises `Rejected` as `destroy` does while one of two voters has given up its vote.
         """
@@ -124,14 +129,14 @@ class ClusterDestruction:
         return [str(each) for each in steps]
 
     def answer_plan(self, request: Value) -> Value:
-        """The answer to a member's request for the plan; None if it is another request."""
+        """Return the answer to a member's request for the plan, or None if it is another request."""
         for keep_software, known in _PLAN_REQUESTS.items():
             if request == known:
                 return {"answer": [*self.steps(keep_software)]}
         return None
 
     def steps(self, keep_software: bool = False) -> list[str]:
-        """The plan of this node."""
+        """Return the plan of this node."""
         directory = self._directory
         node = self._directory.read_node()
         kept = archive(directory.path)
@@ -184,7 +189,10 @@ class ClusterDestruction:
         }
 
     def answer(self, stream: Stream, request: Mapping[str, Value]) -> Value:
-        """The answer to an unauthenticated client that asks for a tombstone. Raises `Rejected` for other requests."""
+        """Return the answer to an unauthenticated client that asks for a tombstone.
+
+        Raises `Rejected` for other requests.
+        """
         if set(request) == {"tombstone"} and isinstance(request["tombstone"], str):
             return find_tombstone(self._directory.path, request["tombstone"])
         raise Rejected("that is no request that is answered here", subject=stream.address)

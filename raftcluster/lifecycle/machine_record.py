@@ -94,7 +94,7 @@ def write(directory: DataDirectory, record: MachineRecord) -> None:
 
 
 def checkpoint_schemas(directory: DataDirectory, store: LmdbTableStore) -> dict[str, int]:
-    """The schemas with which the checkpoint was written; 0 where only the name is known."""
+    """Return the schemas with which the checkpoint was written, or 0 where only the name is known."""
     record = read(directory) or _inferred(store, [])
     anchor = store.anchor()
     if record.former is not None and anchor is not None and record.position[:1] == [anchor[0]]:
@@ -121,7 +121,7 @@ def _parse(content: dict[str, Any]) -> MachineRecord:
 
 
 def _inferred(store: LmdbTableStore, tail: list[Entry]) -> MachineRecord:
-    """A record of the state machines that have rows in the tables, or commands in the entries after the checkpoint."""
+    """Return a record of the state machines that have rows in the tables, or commands after the checkpoint."""
     names = {table.partition(".")[0] for table in store.filled()}
     for command, _, _ in tail:
         if operations.entry_stamp(command) is not None:

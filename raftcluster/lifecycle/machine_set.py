@@ -89,7 +89,7 @@ class MachineSet:
                 check_not_async(f"{machine.name}.{method}", getattr(machine, method, None))
 
     def running(self, enabled: Collection[str] = ()) -> list[StateMachine]:
-        """The machines that apply entries, in the order of their ticks."""
+        """Return the machines that apply entries, in the order of their ticks."""
         chosen = (
             (each.new if each.feature in enabled else each.old) if isinstance(each, Migration) else each
             for each in self._given
@@ -100,7 +100,7 @@ class MachineSet:
         ]
 
     def schemas(self, enabled: Collection[str] = ()) -> dict[str, int]:
-        """Name -> schema of the running machines."""
+        """Return the schema of each running machine, by the machine's name."""
         return {machine.name: machine.schema for machine in self.running(enabled)}
 
     def supported_features(self, embedders: Collection[str]) -> list[str]:
@@ -166,7 +166,10 @@ class MachineSet:
 
 
 class Migrator:
-    """Makes an applier run the machines that the enabled features call for. Thread: the one that applies."""
+    """Makes an applier run the machines that the enabled features call for.
+
+    Only the thread that applies entries may use it.
+    """
 
     def __init__(self, machines: MachineSet, applier: Applier, store: LmdbTableStore) -> None:
         self._machines = machines
@@ -174,7 +177,7 @@ class Migrator:
         self._store = store
         self._done: set[str] = set()
         self.schemas = machines.schemas()
-        """Name -> schema of the running machines. Thread: any."""
+        """Maps the name of each running machine to its schema. Any thread may read it."""
         self.on_tables()
 
     def on_entry(self) -> None:
@@ -210,7 +213,7 @@ class Migrator:
 
 
 def checkpoint_features(store: LmdbTableStore) -> list[str]:
-    """The features that are enabled in the last checkpoint."""
+    """Return the features that are enabled in the last checkpoint."""
     row = store.get(f"cluster.{FACTS}", b"enabled")
     return [] if row is None else list(unpack(row))
 

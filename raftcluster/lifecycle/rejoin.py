@@ -80,7 +80,7 @@ _REMEDIES: Final = {
     "no-quorum": _RECOVER,
     "token-name": "if {0} was renamed, give its present name with --node",
 }
-"""Code of a refusal -> the remedy for a node that rejoins; {0} is its name."""
+"""Maps the code of a refusal to the remedy for a node that rejoins. {0} stands for the node's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,7 +320,10 @@ def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
 
 
 def _stage(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
-    """Named after the cluster, so that an attempt from before a `recover` is not continued."""
+    """Return the staging folder.
+
+    It is named after the cluster, so that an attempt from before a `recover` is not continued.
+    """
     return directory.path / f"rejoin-{old['cluster_id']}"
 
 

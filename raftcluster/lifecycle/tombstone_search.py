@@ -23,7 +23,7 @@ INTERVAL_SECONDS: Final = 5.0
 
 
 def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
-    """The cluster's tombstone that the host at `address` has, not verified; None if it has none.
+    """Return the cluster's tombstone that the host at `address` has, not verified, or None if it has none.
 
     Raises `Unavailable`, `LinkRefused`, `FrameError`.
     """
@@ -36,7 +36,7 @@ def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
 
 
 class TombstoneSearch(Background):
-    """One per node, with a thread of its own. Thread: any."""
+    """Asks the node's peers for the cluster's tombstone, on a thread of its own. Any thread may use it."""
 
     def __init__(
         self,
@@ -70,7 +70,10 @@ class TombstoneSearch(Background):
         self._interval_s = interval_s
 
     def look(self) -> None:
-        """One round, until a valid tombstone is found. Raises `StorageFailed` if this node cannot read its peers."""
+        """Ask each peer once, until a valid tombstone is found.
+
+        Raises `StorageFailed` if this node cannot read its peers.
+        """
         if (data := self._own()) is not None and self._is_valid(data, "this host's archive"):
             return
         for peer in self._peers():

@@ -1,9 +1,11 @@
-"""The trail of a state machine: acts numbered from 1, of which the newest `limits.HISTORY_REVISIONS` are kept. Pure.
+"""The trail of a state machine: acts numbered from 1, of which the newest `limits.HISTORY_REVISIONS` are kept.
 
     acts      number (8) -> the act's fields
     state     "acts" -> the newest act's number
 
 A machine with a trail declares both tables.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -31,15 +33,18 @@ def record(tables: Tables, fields: Sequence[Value]) -> None:
 
 
 def read_newest(tables: ReadTables) -> int:
-    """The newest act's number; 0 before the first."""
+    """Return the newest act's number, or 0 before the first."""
     return read_number(tables, NEWEST)
 
 
 def read(tables: ReadTables, after: int, limit: int) -> list[list[Any]]:
-    """Up to `limit` acts after the number `after`, in order: each as its number and fields."""
+    """Return up to `limit` acts after the number `after`, in order: each as its number and fields."""
     return [decode(*row) for row in tables.scan(ACTS, NUMBER.pack(after + 1), limit=limit)]
 
 
 def decode(key: bytes, value: bytes) -> list[Any]:
-    """A row of `acts` as number and fields. Raises `ValueError`, `TypeError` or `struct.error` for any other row."""
+    """Return a row of `acts` as number and fields.
+
+    Raises `ValueError`, `TypeError` or `struct.error` for any other row.
+    """
     return [NUMBER.unpack(key)[0], *codec.unpack(value)]

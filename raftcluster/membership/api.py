@@ -2,8 +2,8 @@
 
 Every change takes an `author` and a `reason`, which go into the audit trail with this node's name.
 
-Thread: any. Errors: `Unavailable` (also until the genesis of a new cluster is committed), `OutcomeUnknown`, and
-`Rejected` with a stable code.
+Any thread may make these calls. They raise `Unavailable` (also until the genesis of a new cluster is committed),
+`OutcomeUnknown`, and `Rejected` with a stable code.
 """
 
 from __future__ import annotations

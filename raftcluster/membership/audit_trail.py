@@ -39,7 +39,7 @@ class MembershipChange(TableRow):
     number: int
     """Counted from 1, also across `restore` and `recover`."""
     time: int
-    """Cluster time, milliseconds."""
+    """This is in milliseconds of cluster time."""
     action: str
     """See `ACTIONS`."""
     subject: str

@@ -91,7 +91,7 @@ class GenerationSummary:
     took_s: float | None
     """From its first entry to its last, in cluster time; None unless it came into force."""
     days_left: float | None
-    """Until its first certificate expires; None without certificates."""
+    """Its first certificate expires after this many days. It is None without certificates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -357,7 +357,7 @@ def _summary(view: ClusterView, generation: Generation) -> GenerationSummary:
 
 @dataclass(frozen=True, slots=True)
 class CertificateReport:
-    """Result of `verify`."""
+    """Holds the result of `verify`."""
 
     node_id: str
     cluster_id: str
@@ -380,8 +380,8 @@ class CertificateReport:
 def verify(path: str | os.PathLike[str]) -> CertificateReport:
     """Check keys, certificates and the chain of manifests in a node's directory, whether the node runs or not.
 
-    Problems are reported, not raised. Raises `StorageRefusal` when `path` is no node's directory. Thread: any; it needs
-    no lock, even while the node replaces its certificates.
+    Problems are reported, not raised. Raises `StorageRefusal` when `path` is no node's directory. Any thread may call
+    this. It needs no lock, even while the node replaces its certificates.
     """
     with DataDirectory.look(path) as directory:
         node = directory.read_node()

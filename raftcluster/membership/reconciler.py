@@ -139,7 +139,7 @@ class Reconciler(Background):
         interval_s: float = STEP_INTERVAL,
         sign: Signer | None = None,
     ) -> None:
-        """Configures `links` with the peers on the disk, so it must be created before they start.
+        """Configure `links` with the peers on the disk. So the reconciler must be created before the links start.
 
         `hello` introduces this node on connections without a certificate. `on_removed` and `on_destroyed` are called on
         the reconciler's thread until they succeed: the node has to stop, from another thread; after `on_destroyed` its
@@ -181,7 +181,10 @@ class Reconciler(Background):
         self._isolated_since: float | None = None
         self._readmission_at = -READMISSION_INTERVAL
         self.refusal: Rejected | None = None
-        """While this node is isolated, this says why the members have last refused to readmit it. Thread: any."""
+        """While this node is isolated, this says why the members have last refused to readmit it.
+
+        Any thread may read it.
+        """
         self._head = b""
         self._validity = self._read_validity(self._trust.presented)
         self._readmission = ReadmissionClient(
@@ -206,13 +209,13 @@ class Reconciler(Background):
         self.join()
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes. Thread: any."""
+        """Return the texts of the present alarms, by their codes. Any thread may call this."""
         return dict(self._troubles)
 
     def on_moved(self, node_id: str, address: Address) -> None:
         """Link with a member at this address, which it or the operator has reported, until the tables have a new one.
 
-        Without that link there may be no quorum to change the tables. Thread: any.
+        Without that link there may be no quorum to change the tables. Any thread may call this.
         """
         member = self._host.query("cluster", ClusterView.read).live().get(node_id)
         if member is not None:
@@ -220,14 +223,17 @@ class Reconciler(Background):
             self._wake.set()
 
     def address(self, member: Member) -> Address:
-        """Return the address at which this node links with a member. Thread: any."""
+        """Return the address at which this node links with a member. Any thread may call this."""
         recorded = (member.host, member.port)
         recorded_then, reported = self._moved.get(member.node_id, (None, recorded))
         # A reported address holds only until the tables change.
         return reported if recorded_then == recorded else recorded
 
     def accept_tombstone(self, tombstone: bytes, source: str) -> None:
-        """Tear this node down if the tombstone proves that its cluster was destroyed. Returns at once. Thread: any."""
+        """Tear this node down if the tombstone proves that its cluster was destroyed.
+
+        Returns at once. Any thread may call this.
+        """
         self._tombstone = (tombstone, source)
         self._wake.set()
 
@@ -288,7 +294,10 @@ class Reconciler(Background):
         check_understood(names, self._features, self._host.name)
 
     def other_chains(self) -> frozenset[str]:
-        """While this node is isolated, return the ids of the peers that lack its latest manifest. Thread: any."""
+        """While this node is isolated, return the ids of the peers that lack its latest manifest.
+
+        Any thread may call this.
+        """
         return self._readmission.other_chains if self.refusal else frozenset()
 
     def _state(self, view: ClusterView) -> NodeState:

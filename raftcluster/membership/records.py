@@ -73,7 +73,7 @@ class Member(TableRow):
     """This is the newest generation of which it has a certificate, or 0 before its first."""
     product: str
     joined_at: int
-    """Cluster time, milliseconds."""
+    """This is in milliseconds of cluster time."""
     asleep_since: int = 0
     """At this cluster time, in milliseconds, a generation has come into force without it. It is 0 while it is awake."""
 
@@ -89,7 +89,7 @@ class Invitation(TableRow):
     """This key verifies the joiner's proof. It is derived from the token's secret."""
     name: str
     expires: int
-    """Cluster time, milliseconds."""
+    """This is in milliseconds of cluster time."""
     used_by: bytes | None
     """Once the token is used, this is the hash of the joiner's certificate request."""
     revoked: bool
@@ -181,7 +181,7 @@ class Destruction(TableRow):
     event_id: str
     reason: str
     at: int
-    """Cluster time, milliseconds."""
+    """This is in milliseconds of cluster time."""
     recorded: Sequence[str]
     """These nodes have the tombstone in their archive."""
     signatures: Mapping[str, Sequence[bytes]]

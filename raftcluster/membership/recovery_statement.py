@@ -176,7 +176,7 @@ class RecoveryInquiry(Background):
 
     It also asks the hosts that should be members which cluster they run: those that are listed or were given up.
 
-    Thread: its own, which may wait for hosts that do not answer.
+    It has a thread of its own, which may wait for hosts that do not answer.
     """
 
     def __init__(
@@ -227,7 +227,7 @@ class RecoveryInquiry(Background):
         super().close()
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes. Thread: any."""
+        """Return the texts of the present alarms, by their codes. Any thread may call this."""
         alarms = {
             "other-cluster": "; ".join(sorted(filter(None, self._other_clusters.copy().values()))),
             "recovered": self._recovered_alarm(),
@@ -235,7 +235,7 @@ class RecoveryInquiry(Background):
         return {code: text for code, text in alarms.items() if text}
 
     def standings(self) -> dict[str, MemberStanding]:
-        """Return the standings of the members that have no link but answer, by their ids. Thread: any."""
+        """Return the standings of the members that have no link but answer, by their ids. Any thread may call this."""
         return {
             node_id: standing
             for node_id, standing in self._standings.copy().items()
@@ -243,7 +243,7 @@ class RecoveryInquiry(Background):
         }
 
     def outsiders(self) -> list[Outsider]:
-        """Return the hosts that should be members, but run another cluster. Thread: any."""
+        """Return the hosts that should be members, but run another cluster. Any thread may call this."""
         return [outsider for name, outsider in self._outsiders.copy().items() if self._other_clusters.get(name)]
 
     def _recovered_alarm(self) -> str:

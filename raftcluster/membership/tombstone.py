@@ -172,7 +172,7 @@ def signature(key: bytes, statement: bytes) -> list[bytes]:
 
 
 class Archive:
-    """The archive at `folder`. Thread: any, but one writer.
+    """The archive at `folder`. Any thread may read it, but only one may write.
 
     Writing raises `OSError`. A file that cannot be read or is damaged counts as missing, and is logged.
     """
@@ -189,7 +189,7 @@ class Archive:
         return self.folder / f"{cluster_id}.{TOMBSTONE}"
 
     def keep(self, cluster_id: str, tombstone: bytes) -> None:
-        """Store a tombstone. Idempotent."""
+        """Store a tombstone. Storing it again does no harm."""
         self._write(self.tombstone(cluster_id), tombstone)
 
     def copy_events(self, cluster_id: str, directory: Path) -> None:

@@ -13,7 +13,7 @@ FOLDER = Path(__file__).resolve().parent
 
 
 def checksum(folder: Path = FOLDER) -> int:
-    """0 in an installation, which has no sources."""
+    """Return the checksum of the extension's sources. An installed package has no sources, and gives 0."""
     main = folder / "extension.pyx"
     if not main.exists():
         return 0

@@ -1,7 +1,9 @@
-"""Checks of what the hooks of a program's extension return. Pure.
+"""Checks of what the hooks of a program's extension return.
 
 The answers go to other members and processes. Unchecked, a wrong one would fail there, together with all that is right.
 Each function returns a copy that is fit to be sent, or raises `WrongAnswerError`.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class OwnVote:
         return member is None or member.role == "learner" or self._stop.is_away()
 
     def awaited_partner(self) -> str:
-        """Return the name of the only voter if this node has given up its vote, or else "". Never raises."""
+        """Return the name of the only voter if this node has given up its vote, or else "". This never raises."""
         try:
             return self._runtime.call(_awaited_partner)
         except RaftclusterError:

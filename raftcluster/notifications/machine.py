@@ -1,4 +1,4 @@
-"""The cluster's notifications: one bounded stream, in the order of the log. Pure.
+"""The cluster's notifications: one bounded stream, in the order of the log.
 
 Tables
     items     position (8, big endian) -> [severity, text, key, payload, node, time, expires, repeats, acknowledged]
@@ -20,6 +20,8 @@ or expires. Another publication under an open key only adds to `repeats`, and re
 
 Beyond `NOTIFICATIONS`, the oldest item is dropped, whether or not a consumer has read it. "dropped" is the greatest
 position that was lost in this way. By it, a reader recognises that it has missed something.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -107,7 +109,7 @@ class NotificationPage(NamedTuple):
 
 
 class NotificationsMachine(GatedMachine):
-    """A `raftcluster.machine.StateMachine`."""
+    """Applies the commands of the notifications. It is a `raftcluster.machine.StateMachine`."""
 
     name = NAME
     schema = 1
@@ -186,7 +188,7 @@ def check_position(position: Value) -> None:
 
 
 def _check_payload(payload: Value) -> None:
-    """Plain values, nested less than `NESTING` deep, packed at most `NOTIFICATION_BYTES`."""
+    """Check that a payload has only plain values, and keeps within `NESTING` and `NOTIFICATION_BYTES`."""
     level = [payload]
     for _ in range(core_limits.NESTING - 4):
         deeper: list[Value] = []
@@ -219,18 +221,21 @@ def _check_payload(payload: Value) -> None:
 
 
 def read_last(tables: ReadTables) -> int:
-    """The newest position; 0 when there was none."""
+    """Return the newest position, or 0 when there was none."""
     return read_number(tables, _LAST)
 
 
 def read_cursor(tables: ReadTables, consumer: str) -> int | None:
-    """The position up to which `consumer` has handled everything; None for an unknown consumer."""
+    """Return the position up to which `consumer` has handled everything, or None for an unknown consumer."""
     row = tables.get(CURSORS, consumer.encode())
     return None if row is None else int(NUMBER.unpack(row)[0])
 
 
 def read_page(tables: ReadTables, time: int, after: int, limit: int) -> NotificationPage | None:
-    """The next `limit` items after position `after`, without expired ones; None when some of them were dropped."""
+    """Return the next `limit` items after position `after`, without expired ones.
+
+    The result is None if some of them were dropped.
+    """
     if after < read_number(tables, _DROPPED):
         return None
     rows = tables.scan(ITEMS, NUMBER.pack(after + 1), limit=limit)
@@ -240,7 +245,7 @@ def read_page(tables: ReadTables, time: int, after: int, limit: int) -> Notifica
 
 
 def read_dropped(tables: ReadTables) -> int:
-    """The greatest position that was dropped before it expired."""
+    """Return the greatest position that was dropped before it expired."""
     return read_number(tables, _DROPPED)
 
 

@@ -1,12 +1,12 @@
 """Protects the calls that cross the switch from one version of a class to the next.
 
-Take a class whose version 1 keeps prices in euros. Version 2 keeps cents, and converts the rows with `upgrade=`. The
-switch is one entry of the log. The `screening` judges a command by the version that runs when the command is sent, so
-two things can still go wrong:
+Take a class with a table of `Price` records. In version 1 a price is in euros. In version 2 it is in cents, and
+`upgrade=` converts the rows. The switch is one entry of the log. The `screening` judges a command by the version that
+runs when the command is sent, so two things can still go wrong:
 
     a caller of version 1         the log
     calls raise_price, id 7  -->  entry 40: version 1 applies it, and returns 5 euros. The answer is lost.
-    calls set_price(6)       -.
+    calls put(Price(6))      -.
                               |   entry 41: the switch
                               '-> entry 42: version 2 would store 6 cents.                                  (1)
     restarts with version 2,

@@ -46,12 +46,12 @@ class KeyRange(NamedTuple):
     last: bytes | None
 
     def holds(self, key: bytes) -> bool:
-        """True if the range contains the key."""
+        """Return True if the range contains the key."""
         return self.after < key and (self.last is None or key <= self.last)
 
 
 class Trouble(NamedTuple):
-    """Damaged data."""
+    """Describes a piece of damaged data."""
 
     where: str
     """A table, `TABLES` or `LOG`."""
@@ -80,7 +80,7 @@ class Answer:
         return sum(each.rows for ranges in self.tables.values() for each in ranges)
 
     def ranges(self, table: str) -> list[Range]:
-        """The ranges of a table. A table without rows has one empty range, or none if it could not be read."""
+        """Return the ranges of a table. A table without rows has one empty range, or none if it could not be read."""
         is_unread = any(each.where == TABLES for each in self.troubles)
         return self.tables.get(table, [] if is_unread else [Ranges().end()])
 

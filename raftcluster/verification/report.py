@@ -1,4 +1,7 @@
-"""The report of a verification, from the answers of several nodes. Pure."""
+"""The report of a verification, from the answers of several nodes.
+
+This module is pure: it uses no clock and does no input or output.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ SILENT: Final = "not answered"
 
 @dataclass(frozen=True)
 class NodeFinding:
-    """One member."""
+    """Holds what the verification has found about one member."""
 
     id: str
     name: str
@@ -36,7 +39,7 @@ class NodeFinding:
 
     @classmethod
     def of(cls, id: str, name: str, answer: Answer | None, reason: str = "") -> NodeFinding:
-        """The finding of an answer, or of the `reason` why there is none."""
+        """Return the finding of an answer, or of the `reason` why there is none."""
         if answer is None:
             return cls(id, name, reason, 0, 0, 0, [], 0)
         troubles = sorted(answer.troubles, key=lambda each: (each.where, each.key or b""))
@@ -98,7 +101,7 @@ class VerificationReport:
             raise error
 
     def error(self) -> RaftclusterError | None:
-        """The error that `check` raises, or None."""
+        """Return the error that `check` raises, or None."""
         if damage := self._damage():
             where, odd = (", ".join(sorted(set(column))) for column in zip(*damage, strict=True))
             remedy = "stop a damaged node and run raftcluster rejoin there; see docs/cluster/repair.md"
@@ -112,12 +115,12 @@ class VerificationReport:
         return None
 
     def _damage(self) -> list[tuple[str, str]]:
-        """(where, the node's name) of each difference and each trouble."""
+        """Return the place and the node's name of each difference and each trouble."""
         odd = [(t.table, n) for t in self.tables for n, state in t.nodes.items() if state in (DIFFERENT, UNREADABLE)]
         return odd + [(each.where, node.name) for node in self.nodes for each in node.troubles]
 
     def values(self) -> dict[str, Any]:
-        """Plain values, with the verdict and the error."""
+        """Return the report as plain values, with the verdict and the error."""
         error = self.error()
         described = None if error is None else {"code": error.code, "message": error.message, "remedy": error.remedy}
         plain = asdict(self)
@@ -127,14 +130,14 @@ class VerificationReport:
 
 
 def common_index(answers: Mapping[str, Answer]) -> tuple[int, dict[str, Answer]]:
-    """The index of most answers, in doubt the lower one, and the answers with it."""
+    """Return the index of most answers, in doubt the lower one, and the answers with it."""
     counts = Counter(each.index for each in answers.values())
     index = max(counts, key=lambda index: (counts[index], -index), default=0)
     return index, {name: answer for name, answer in answers.items() if answer.index == index}
 
 
 def differing(answers: Sequence[Answer]) -> list[KeyRange]:
-    """The ranges in which answers with the same index differ, between boundaries that all of them have."""
+    """Return the ranges in which answers with the same index differ, between boundaries that all of them have."""
     found = []
     for table in sorted({name for each in answers for name in each.tables}):
         columns = [column for each in answers if _whole(column := each.ranges(table))]
@@ -196,7 +199,10 @@ def _cut(column: Sequence[Range], shared: set[bytes | None]) -> list[list[Range]
 
 
 def _odd(values: Mapping[str, str | None]) -> list[str]:
-    """The names whose value is not the majority's; without a majority all, with equal values none."""
+    """Return the names whose value is not the majority's.
+
+    Without a majority these are all, and with equal values none.
+    """
     counts = Counter(values.values())
     if len(counts) <= 1:
         return []

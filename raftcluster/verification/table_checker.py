@@ -49,7 +49,7 @@ _TEXT_CHARACTERS: Final = 200
 
 
 class TableChecker:
-    """Thread: `on_applied` on the tick thread, `check` on any."""
+    """Examines this node's tables. The tick thread calls `on_applied`, and any thread may call `check`."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class TableChecker:
 
 
 def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
-    """The row inspectors by the machine's name, with the engine's own."""
+    """Return the row inspectors by the machine's name, with the engine's own."""
     found = {machine.name: machine.inspect for machine in machines if isinstance(machine, Inspectable)}
     return {**found, Ring.MACHINE: Ring.inspect}
 
@@ -138,7 +138,7 @@ def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
 def check_image(
     image: Image, scrub_log: Callable[[], int], inspectors: Mapping[str, Inspect], rest: Callable[[float], None]
 ) -> Iterator[Value]:
-    """The frames after the index: digests of all tables, then the damage. Consumes the image."""
+    """Yield the frames after the index: digests of all tables, then the damage. Consumes the image."""
     damage = _Damage()
     table = ""
     last = b""
@@ -176,7 +176,7 @@ def check_image(
 
 
 def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float], None]) -> Iterator[Value]:
-    """The frames after the index: the first `VERIFY_ROWS` rows of each wanted range."""
+    """Yield the frames after the index: the first `VERIFY_ROWS` rows of each wanted range."""
     found: list[list[Value]] = [[] for _ in wanted]
     sent_at = time.monotonic()
     for table, rows in _paced(image, rest):
@@ -193,7 +193,7 @@ def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float
 
 
 def row_digest(value: bytes) -> bytes:
-    """The digest of a value for the comparison of rows."""
+    """Return the digest of a value for the comparison of rows."""
     return hashlib.sha256(value).digest()[:ROW_DIGEST_BYTES]
 
 

@@ -43,7 +43,7 @@ PROPOSE_SECONDS: Final = 10.0
 
 
 class Verifier:
-    """Thread: any."""
+    """Leads a verification, and answers those of other members. Any thread may use it."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Verifier:
         self._propose = propose
 
     def steps(self, seconds: float) -> Iterator[str | VerificationReport]:
-        """Progress texts, at least one a second, then the report. Close the iterator to stop.
+        """Yield progress texts, at least one a second, then the report. Close the iterator to stop.
 
         The report names members that do not answer, and the reason. Raises `Unavailable` without a quorum.
         """
@@ -91,7 +91,7 @@ class Verifier:
         yield VerificationReport(index, nodes, tables, rows, len(ranges) - len(wanted))
 
     def serve(self, stream: MessageStream) -> None:
-        """Answer another member. Blocks; on a stream thread."""
+        """Answer another member. This blocks the thread of the stream."""
         match stream.receive(limits.HANDSHAKE_SECONDS):
             case {"mark": bytes(mark), "wanted": wanted} if len(mark) == MARK_BYTES:
                 with closing(self._checker.check(mark, _wanted(wanted))) as frames:
@@ -110,7 +110,7 @@ class Verifier:
         wanted: Sequence[KeyRange] | None,
         on_stream: Callable[[MessageStream], None],
     ) -> Generator[Value, None, None]:
-        """The frames of a member's answer. `on_stream` is given the connection, if it is another member."""
+        """Yield the frames of a member's answer. `on_stream` is given the connection, if it is another member."""
         if node_id == self._node_id:
             yield from self._checker.check(mark, wanted)
             return
@@ -160,7 +160,7 @@ class _Round:
         """The reason why there is no answer, by the member's name."""
 
     def run(self) -> Iterator[str]:
-        """Progress texts, until all members have answered, the time is over, or no answer advances any more."""
+        """Yield progress texts, until all members have answered, the time is over, or no answer advances any more."""
         try:
             fan_out.start_questions("raftcluster-verify", self._read, self._members)
             arm_end = min(self._end, time.monotonic() + VERIFY_ARM_SECONDS)

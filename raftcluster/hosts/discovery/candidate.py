@@ -38,7 +38,7 @@ class Reach(StrEnum):
     UNREACHABLE = "unreachable"
     UNRESOLVED = "unresolved"
     ANOTHER = "another"
-    """Another host answers. Found by the port tests of the preflight alone."""
+    """Another host answers. Only the port tests of the preflight can find this."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ class MailExchangers:
     """The hosts of MX records."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """One sighting per record. Raises `Refusal`, `Unavailable`."""
+        """Return one sighting per record. Raises `Refusal`, `Unavailable`."""
         return _find(
             inquiry,
             "MX",
@@ -41,7 +41,7 @@ class Services:
     """The hosts and ports of SRV records."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """One sighting per record. Raises `Refusal`, `Unavailable`."""
+        """Return one sighting per record. Raises `Refusal`, `Unavailable`."""
         return _find(
             inquiry,
             "SRV",
@@ -67,7 +67,10 @@ def _find(inquiry: Inquiry, kind: str, prefix: str, sighting: Callable[[str, Any
 
 
 def _records(resolver: Resolver, name: str, kind: str) -> list[Any]:
-    """Sorted by preference or priority. Raises `Refusal` for an invalid name, `Unavailable` without an answer."""
+    """Return the records, sorted by preference or priority.
+
+    Raises `Refusal` for an invalid name, and `Unavailable` without an answer.
+    """
     import dns.exception
     import dns.resolver
 
@@ -109,5 +112,5 @@ def _nameserver(text: str) -> Any:
 
 
 def _host(name: Any) -> str:
-    """Without the final dot; empty for the root."""
+    """Return a name without its final dot. The root's name is empty."""
     return str(name.to_text(omit_final_dot=True)).lower().removesuffix(".")

@@ -44,7 +44,7 @@ class CheckedHost:
         return self.facts.node if self.facts is not None else None
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the fields as plain values, for JSON."""
         return self.candidate.as_dict() | {
             "realm": self.realm,
             "clock_off": self.clock_off,
@@ -157,7 +157,7 @@ def _query(candidate: Candidate, shell: Shell, directory: str) -> CheckedHost:
 
 
 def _distinct(hosts: Sequence[CheckedHost]) -> list[CheckedHost]:
-    """Each host once, under its first name, with the other names as aliases."""
+    """Return each host once, under its first name, with the other names as aliases."""
     found: dict[object, CheckedHost] = {}
     for each in hosts:
         identity = each.facts.identity if each.facts is not None and each.facts.machine else each.name
@@ -177,13 +177,13 @@ def _distinct(hosts: Sequence[CheckedHost]) -> list[CheckedHost]:
 
 
 def _realm(facts: HostFacts | None, declared: str | None) -> str | None:
-    """The detected realm; the declared one for a host that is enrolled in none or could not be queried."""
+    """Return the detected realm; the declared one for a host that is enrolled in none or could not be queried."""
     detected = facts.realm if facts is not None else None
     return detected if declared is None or detected not in (None, STANDALONE) else declared
 
 
 def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
-    """The error if the hosts are of several realms, or of another one than `own`, the cluster's."""
+    """Return the error if the hosts are of several realms, or of another one than `own`, the cluster's."""
     by_realm: dict[str, list[str]] = {}
     for host in hosts:
         if host.realm not in (None, own):
@@ -201,13 +201,13 @@ def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
 
 
 def _median_clock(hosts: Iterable[CheckedHost]) -> float:
-    """The median of all clocks, including this host's, in seconds ahead of this host's."""
+    """Return the median of all clocks, including this host's, in seconds ahead of this host's."""
     offsets = [sum(each.facts.clock_off) / 2 for each in hosts if each.facts is not None and each.facts.clock_off]
     return median([0.0, *offsets]) if len(offsets) > 1 else 0.0
 
 
 def _clock_off(facts: HostFacts | None, clock: float) -> float | None:
-    """The least certain offset from `clock`; 0 if the clock may be right."""
+    """Return the least certain offset from `clock`, or 0 if the clock may be right."""
     if facts is None or facts.clock_off is None:
         return None
     least, most = (each - clock for each in facts.clock_off)

@@ -35,7 +35,7 @@ class Keepalived:
     """Applies includes and conditions as keepalived does on this host."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """The peers, and this host if its address is configured. Raises `Refusal`, `MissingPrivilege`."""
+        """Return the peers, and this host if its address is configured. Raises `Refusal`, `MissingPrivilege`."""
         site = inquiry.site
         if site.read(CONF) is None:
             return Found(remarks=(f"there is no {CONF}",))
@@ -57,7 +57,7 @@ class Keepalived:
 
 
 def vrrp_instances(path: str, read: Read, id: str) -> list[VrrpInstance]:
-    """The instances in the file `path` and its includes, with the configuration id `id`. Raises `Refusal`."""
+    """Return the instances in the file `path` and its includes, with the configuration id `id`. Raises `Refusal`."""
     found: list[VrrpInstance] = []
     blocks: list[list[str]] = []
     instance: VrrpInstance | None = None

@@ -46,7 +46,7 @@ class KeepalivedLines:
         self._characters = 0
 
     def of(self, pattern: str, depth: int = 0) -> Lines:
-        """The lines that apply, of all files that match."""
+        """Yield the lines that apply, of all files that match."""
         self._count(pattern, pattern, depth)
         if braces := _BRACES.search(pattern):
             for choice in braces[1].split(","):
@@ -95,7 +95,7 @@ class KeepalivedLines:
 
 
 def _without_comments(text: str) -> Iterator[str]:
-    """Lines that end in a backslash come together with the next."""
+    """Yield the lines without their comments. A line that ends in a backslash is joined with the next."""
     parts = []
     for line in [*text.split("\n"), ""]:
         parts.append(next(_BEFORE_COMMENT.finditer(line))[0])
@@ -105,7 +105,7 @@ def _without_comments(text: str) -> Iterator[str]:
 
 
 def _repetitions(file: str, kind: str, arguments: str) -> Iterator[dict[str, str]]:
-    """The definitions for each round of ~SEQ, ~SEQx or ~LST."""
+    """Return the definitions for each round of ~SEQ, ~SEQx or ~LST."""
     names, *rows = ([*map(str.strip, each.split(","))] for each in _BRACES.findall(arguments) or arguments.split(","))
     if kind == "LST":
         return (dict.fromkeys(names, "") | dict(zip(names, row, strict=False)) for row in rows)

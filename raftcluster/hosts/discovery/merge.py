@@ -22,7 +22,7 @@ _ORDER: Final = list(State)
 
 @dataclass(frozen=True, slots=True)
 class NameLookup:
-    """Name resolution. The functions may wait, and do not raise."""
+    """Holds the functions that look up names and addresses. They may wait, and do not raise."""
 
     addresses: Callable[[str], Iterable[str]]
     """The addresses of a name; none if it does not resolve."""

@@ -129,17 +129,17 @@ def conf_nodes(text: str) -> list[dict[str, str]]:
 
 
 def known_nodes(text: str) -> list[tuple[str, str]]:
-    """(id, name) of each line of `crm_node --list`."""
+    """Return the id and the name in each line of `crm_node --list`."""
     return [(words[0], words[1]) for line in text.splitlines() if len(words := line.split()) >= 2]
 
 
 def cmap_keys(text: str) -> dict[str, str]:
-    """The output of `corosync-cmapctl`: `name (type) = value` in each line."""
+    """Parse the output of `corosync-cmapctl`, which has `name (type) = value` in each line."""
     return {found[1]: found[3].strip() for line in text.splitlines() if (found := _CMAP.match(line))}
 
 
 def remote_nodes(text: str) -> list[str]:
-    """The names of pacemaker's remote nodes, which run no corosync, in the CIB's `nodes`. Raises `Refusal`."""
+    """Return the names of pacemaker's remote nodes, which run no corosync, in the CIB's `nodes`. Raises `Refusal`."""
     try:
         root = ElementTree.fromstring(text)
     except ElementTree.ParseError as error:
@@ -180,10 +180,13 @@ def cluster_nodes(
 
 
 def runtime_addresses(cmap: Mapping[str, str], node: str) -> tuple[str, ...]:
-    """The addresses at which corosync last had a node, from `runtime.members.ID.ip`: `r(0) ip(10.77.0.1) r(1) ...`."""
+    """Return the addresses at which corosync last had a node.
+
+    They are in the key `runtime.members.ID.ip`, as in `r(0) ip(10.77.0.1) r(1) ...`.
+    """
     return tuple(each for members in _MEMBERS for each in _ADDRESS.findall(cmap.get(f"{members}.{node}.ip", "")))
 
 
 def _ring_addresses(values: Mapping[str, str]) -> tuple[str, ...]:
-    """The values of ring0_addr to ring7_addr; corosync has at most 8 links."""
+    """Return the values of ring0_addr to ring7_addr; corosync has at most 8 links."""
     return tuple(address for number in range(8) if (address := values.get(f"ring{number}_addr")))

@@ -29,7 +29,7 @@ PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """This host's files, below `root`, and commands, in `path`. Thread: any."""
+    """This host's files, below `root`, and commands, in `path`. Any thread may use it."""
 
     root: Path = Path("/")
     path: str = PATH
@@ -77,7 +77,7 @@ class Site:
             raise Refusal(error.message, subject=path, remedy=error.remedy) from error
 
     def matching(self, pattern: str) -> list[str]:
-        """The files that match a shell pattern, sorted."""
+        """Return the files that match a shell pattern, sorted."""
         found = glob.glob(str(self.root / pattern.lstrip("/")))
         return sorted("/" + os.path.relpath(each, self.root) for each in found if os.path.isfile(each))
 
@@ -88,7 +88,7 @@ class Inquiry:
 
     site: Site = field(default_factory=Site)
     domains: tuple[str, ...] = ()
-    """For DNS; empty: this host's domain."""
+    """These domains are searched in DNS. Without any, this host's domain is searched."""
     nameservers: tuple[str, ...] = ()
     """`ADDRESS` or `ADDRESS:PORT`; empty: those of resolv.conf."""
 
@@ -106,13 +106,13 @@ class Provider(Protocol):
         """Return the known hosts, with a remark if there are none.
 
         Changes nothing and returns within seconds. Raises `RaftclusterError` if the source cannot be read.
-        Thread: any, one call at a time.
+        Any thread may call this, but only one at a time.
         """
         ...
 
 
 def names() -> list[str]:
-    """The names of the installed providers, sorted."""
+    """Return the names of the installed providers, sorted."""
     return sorted(_installed())
 
 

@@ -24,7 +24,7 @@ from raftcluster.transport import sockets
 WORKERS: Final = 16
 """Concurrent lookups and connections, because unresponsive servers take seconds each."""
 CONNECT_SECONDS: Final = 2.0
-"""For all addresses of a host together."""
+"""The connections to all addresses of a host may take this long together."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
 
 
@@ -64,7 +64,10 @@ def survey(
 
 
 def reach(addresses: Sequence[str], port: int, seconds: float = CONNECT_SECONDS) -> Reach:
-    """The best result of connecting to any of the addresses. Sends nothing. Thread: any; waits up to `seconds`."""
+    """Return the best result of connecting to any of the addresses.
+
+    This sends nothing. It blocks the calling thread for up to `seconds`.
+    """
     best = Reach.UNRESOLVED
     end = time.monotonic() + seconds
     for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
@@ -112,7 +115,7 @@ def _query(name: str, inquiry: Inquiry, strict: bool) -> Found:
 
 
 def _lookup(pool: ThreadPool, sightings: Iterable[Sighting]) -> NameLookup:
-    """The system's name resolution, cached, with every name and address already looked up concurrently."""
+    """Return the system's name resolution, cached, with every name and address already looked up concurrently."""
     resolve = cache(sockets.addresses)
     name_of = cache(sockets.name_of)
     given = {each for seen in sightings for each in (seen.name, *seen.addresses) if each}

@@ -20,7 +20,7 @@ from raftcluster.hosts.firewall.table import Json, flags, is_node_table
 from raftcluster.hosts.firewall.verdicts import ChainVerdicts
 
 ChainKey = tuple[str, str, str]
-"""Family, table, chain."""
+"""A chain is identified by its family, its table and its name."""
 _FAMILIES: Final = {"inet": {4, 6}, "ip": {4}, "ip6": {6}}
 """The IP versions that each family filters."""
 _IPTABLES: Final = {"ip": "iptables", "ip6": "ip6tables"}
@@ -49,7 +49,7 @@ class Obstacle:
 def obstacles(
     listing: Iterable[Json], port: int, but: str | None = None, versions: Collection[int] = ()
 ) -> list[Obstacle]:
-    """The chains in nft's listing that block `port` or may do so, except those in the table `but`.
+    """Return the chains in nft's listing that block `port` or may do so, except those in the table `but`.
 
     `versions` are the IP versions of the other nodes, if they are known.
     """

@@ -30,7 +30,7 @@ _MODULES: Final = frozenset({"tcp", "multiport", "state", "conntrack", "addrtype
 
 
 def families_with_extensions(listing: Iterable[Json]) -> set[str]:
-    """The families whose rules need `fill_in`."""
+    """Return the families whose rules need `fill_in`."""
     return {each["rule"]["family"] for each in listing if _has_extension(each.get("rule", {}))} & set(SAVE)
 
 
@@ -72,7 +72,7 @@ def _statements(options: str, chains: Collection[str]) -> Iterator[Json]:
 
 
 def _item(text: str) -> Json:
-    """A name, a number, or a range FIRST:LAST."""
+    """Parse a name, a number, or a range FIRST:LAST."""
     numbers = re.fullmatch(r"(\d{1,5})(?::(\d{1,5}))?", text)
     return {"range": [int(numbers[1]), int(numbers[2] or numbers[1])]} if numbers else text.lower()
 

@@ -26,7 +26,7 @@ Json = Any
 
 
 class Nft:
-    """Each call starts a process and waits for it. Thread: any but the tick thread.
+    """Each call starts a process and waits for it. Any thread but the tick thread may use it.
 
     Raises `Refusal` if nft is missing or fails, `MissingPrivilege` if this user may not use it.
     """
@@ -48,7 +48,7 @@ class Nft:
         return listing
 
     def table(self, name: str) -> list[Json]:
-        """The table `name` of the family inet; empty if it does not exist."""
+        """Return the table `name` of the family inet. The result is empty if it does not exist."""
         try:
             return self._list("list", "table", "inet", name)
         except Refusal as error:
@@ -61,7 +61,10 @@ class Nft:
         self._run(["-j", "-f", "-"], json.dumps({"nftables": list(commands)}))
 
     def digest(self, but: str | None = None, *, is_terse: bool = True) -> str:
-        """SHA-256 of `lasting_rules`. In the earliest build of 0.1 it is not terse: it covers the elements of sets."""
+        """Return the SHA-256 of `lasting_rules`.
+
+        In the earliest build of 0.1 it is not terse: it covers the elements of sets.
+        """
         rules = lasting_rules(self._list(*(["-t"] if is_terse else []), "list", "ruleset"), but)
         return hashlib.sha256(json.dumps(rules, sort_keys=True).encode()).hexdigest()
 
@@ -79,7 +82,7 @@ class Nft:
         return {"ruleset": self.digest(orphan), "terse": True}
 
     def node_tables(self, port: int) -> list[str]:
-        """The tables that nodes of this host have made for `port`."""
+        """Return the tables that nodes of this host have made for `port`."""
         return [each.table for each in obstacles(self.ruleset(), port) if is_node_table(each.table)]
 
     def remove_table(self, node_id: str, port: int, before: Mapping[str, Any]) -> tuple[str, bool]:

@@ -57,11 +57,11 @@ class WantedRules:
     """The hosts that the cluster admits."""
 
     members: Mapping[str, str]
-    """Node id -> name or address of each other member."""
+    """Maps the id of each other member to its name or address."""
     links: Mapping[str, str] = field(default_factory=dict)
-    """Node id -> address of its link."""
+    """Maps the id of each linked member to the address of its link."""
     invited: Mapping[str, int] = field(default_factory=dict)
-    """Name or address -> remaining seconds of the invite."""
+    """Maps each invited name or address to the seconds that its invitation has left."""
     former: frozenset[str] = frozenset()
     """Members of a destroyed or recovered cluster, which may ask for its tombstone or the recovery statement."""
     moved: frozenset[str] = frozenset()
@@ -73,7 +73,9 @@ class WantedRules:
 
 
 class FirewallReconciler(Background):
-    """One per node with a firewall. Thread: any but the tick thread, which may call `wake` alone.
+    """Makes a node's nftables table follow the members.
+
+    Any thread may use it, but the tick thread may call only `wake`.
 
     The table stays after `close`: the port needs no less protection while no node listens.
     """
@@ -119,7 +121,7 @@ class FirewallReconciler(Background):
                 self._fail(error)
 
     def troubles(self) -> dict[str, str]:
-        """Alarms: stable code -> text."""
+        """Return the texts of the present alarms, by their codes."""
         return dict(self._troubles)
 
     def state(self) -> dict[str, Any]:
@@ -265,7 +267,10 @@ class MemberAddresses:
         resolve: Resolve,
         joined_from: Mapping[str, Iterable[str]] = MappingProxyType({}),
     ) -> bool:
-        """Return true if anything changed. `members`: node id -> host; `links`: node id -> address of its link."""
+        """Return True if anything has changed.
+
+        By node id, `members` has the hosts and `links` the addresses of the links.
+        """
         before = self.named, self.seen
         self.named = {node: addresses_of(host, resolve) or self.named.get(node, []) for node, host in members.items()}
         self.seen = {node: addresses for node, addresses in self.seen.items() if node in members}
@@ -281,7 +286,7 @@ class MemberAddresses:
 
 
 class AddressCache:
-    """Calls `resolve` for each name once per `NAMES_SECONDS`. Thread: one."""
+    """Calls `resolve` for each name once per `NAMES_SECONDS`. Only one thread may use it."""
 
     def __init__(self, resolve: Resolve, clock: Callable[[], float] = time.monotonic) -> None:
         self._resolve = resolve
@@ -297,7 +302,7 @@ class AddressCache:
 
 
 def addresses_of(host: str, resolve: Resolve) -> list[str]:
-    """The addresses of a name, sorted, or the address `host` itself."""
+    """Return the addresses of a name, sorted, or the address `host` itself."""
     try:
         return [nft_address(host)]
     except ValueError:

@@ -1,4 +1,4 @@
-"""A node's own nftables table as nft's JSON (libnftables-json(5)), and reading it back from the kernel. Pure.
+"""A node's own nftables table as nft's JSON (libnftables-json(5)), and reading it back from the kernel.
 
     table inet raftcluster_<id>
         sets      members4 members6                 addresses of members
@@ -8,6 +8,8 @@
 
 An `accept` here ends only this chain, and does not override a drop in another table. Nothing can override a drop. The
 chain is stateless, so a removed address is cut off at once.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -37,9 +39,9 @@ class NodeTable:
     name: str
     port: int
     members: frozenset[str] = frozenset()
-    """As `nft_address` returns them."""
+    """These are the members' addresses, as `nft_address` returns them."""
     invited: Mapping[str, int] = field(default_factory=dict)
-    """Address -> remaining seconds."""
+    """Maps each invited address to the seconds that it has left."""
 
     @property
     def sources(self) -> frozenset[str]:
@@ -47,19 +49,22 @@ class NodeTable:
         return self.members | frozenset(self.invited)
 
     def creation(self) -> list[Json]:
-        """The commands that create the table, or replace it in the same transaction."""
+        """Return the commands that create the table, or replace it in the same transaction."""
         return [*self.removal(), _add("table", name=self.name), *self._frame(), *self._elements()]
 
     def update(self) -> list[Json]:
-        """The commands that replace the elements of the existing sets in one transaction."""
+        """Return the commands that replace the elements of the existing sets in one transaction."""
         return [*({"flush": {"set": self._named(name)}} for name in _SETS), *self._elements()]
 
     def removal(self) -> list[Json]:
-        """The commands that remove the table if it exists. nft cannot delete a missing one, so it is added first."""
+        """Return the commands that remove the table if it exists.
+
+        nft cannot delete a missing table, so they add it first.
+        """
         return [_add("table", name=self.name), {"delete": {"table": {"family": "inet", "name": self.name}}}]
 
     def rules(self) -> list[Json]:
-        """The expressions of the chain's rules."""
+        """Return the expressions of the chain's rules."""
         port = _is({"payload": {"protocol": "tcp", "field": "dport"}}, self.port)
         rules: list[Json] = [[_is({"meta": {"key": "iifname"}}, "lo"), {"accept": None}]]
         for name in _SETS:
@@ -68,7 +73,7 @@ class NodeTable:
         return [*rules, [port, {"counter": "dropped"}, {"drop": None}]]
 
     def _frame(self) -> list[Json]:
-        """Everything but the table itself and the sets' elements."""
+        """Return everything but the table itself and the sets' elements."""
         sets = [
             _add(
                 "set",
@@ -105,12 +110,12 @@ class KernelTable:
     members: frozenset[str]
     invited: dict[str, int]
     admitted: int
-    """Packets."""
+    """This many packets were admitted."""
     dropped: int
 
     @classmethod
     def read(cls, listing: Iterable[Json], name: str) -> Self | None:
-        """The table `name` in nft's listing; None if it is missing."""
+        """Return the table `name` in nft's listing, or None if it is missing."""
         frame: list[Json] = []
         members: set[str] = set()
         invited: dict[str, int] = {}
@@ -137,7 +142,7 @@ class KernelTable:
         return cls(frame, frozenset(members), invited, **packets) if frame else None
 
     def has_frame_of(self, table: NodeTable) -> bool:
-        """True if only the elements may differ from `table`."""
+        """Return True if only the elements may differ from `table`."""
         wanted = [each["add"] for each in table.creation()[2:] if "element" not in each["add"]]
         return _comparable(wanted) == _comparable(self.frame)
 
@@ -150,23 +155,23 @@ class KernelTable:
 
 
 def table_name(node_id: str) -> str:
-    """Differs between two nodes on one host."""
+    """Return the name of a node's table, which differs between two nodes on one host."""
     return PREFIX + node_id.replace("-", "")[:12]
 
 
 def is_node_table(name: str) -> bool:
-    """True for a name that `table_name` makes."""
+    """Return True for a name that `table_name` makes."""
     return re.fullmatch(PREFIX + "[0-9a-f]{12}", name) is not None
 
 
 def flags(body: Json) -> list[str]:
-    """The flags of a table or set. nft may write a single one as a string."""
+    """Return the flags of a table or set. nft may write a single one as a string."""
     found = body.get("flags", [])
     return found if isinstance(found, list) else [found]
 
 
 def nft_address(address: str) -> str:
-    """An address as the kernel compares it: canonical and without a zone. Raises `ValueError`."""
+    """Return an address as the kernel compares it: canonical and without a zone. Raises `ValueError`."""
     return canonical(address.partition("%")[0])
 
 
@@ -191,7 +196,7 @@ def _lasting(kind: str, body: Json) -> Json:
 
 
 def _uncounted(value: Json) -> Json:
-    """Without packets, bytes and remaining times, at any depth."""
+    """Return a part of nft's listing without packets, bytes and remaining times, at any depth."""
     if isinstance(value, dict):
         counts = ("packets", "bytes", "expires", "used")
         return {key: _uncounted(each) for key, each in value.items() if key not in counts}
@@ -207,7 +212,7 @@ def _is(left: Json, right: Json) -> Json:
 
 
 def _comparable(objects: list[Json]) -> list[str]:
-    """The order counts for rules only."""
+    """Return a form for comparisons, in which only the order of rules counts."""
     texts = [
         repr([(kind, sorted({**body, "flags": flags(body)}.items())) for kind, body in each.items()])
         for each in objects

@@ -20,7 +20,7 @@ _ORDER: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": op
 _ANY: Final = frozenset({"accept", "drop", "continue"})
 
 Match = bool | None
-"""None if it cannot be told."""
+"""Says whether a packet matches. It is None if that is unknown."""
 
 
 class ChainVerdicts:
@@ -33,7 +33,10 @@ class ChainVerdicts:
         self._known: dict[str, set[str]] = {}
 
     def of(self, chain: str) -> set[str]:
-        """Some of "accept", "drop" and "return", which also stands for the chain's end."""
+        """Return a chain's possible verdicts among "accept", "drop" and "return".
+
+        The last also stands for the chain's end.
+        """
         if chain not in self._known:
             self._known[chain] = {"return"}  # This ends a loop of jumps, which no kernel would list.
             found = {"continue"}
@@ -45,7 +48,7 @@ class ChainVerdicts:
         return self._known[chain]
 
     def _of_rule(self, statements: Iterable[Json]) -> set[str]:
-        """As `of`, with "continue" for the next rule."""
+        """Return a rule's possible verdicts as `of` does, with "continue" if the next rule may decide."""
         unmatched: set[str] = set()
         for statement in statements:
             if verdicts := self._of_statement(statement):
@@ -58,7 +61,7 @@ class ChainVerdicts:
         return {"continue"}
 
     def _of_statement(self, statement: Json) -> set[str]:
-        """Empty for a statement that does not end its rule."""
+        """Return a statement's possible verdicts. One that does not end its rule has none."""
         match statement:
             case {"accept": _} | {"drop": _} | {"return": _} | {"continue": _}:
                 return set(statement)
@@ -120,7 +123,7 @@ class ChainVerdicts:
 
 
 def _contains(right: Json, *spellings: str | int) -> Match:
-    """True if a value, range, list or anonymous set contains the value with these spellings."""
+    """Return True if a value, range, list or anonymous set contains the value with these spellings."""
     match right:
         case {"range": [int(low), int(high)]}:
             return any(isinstance(each, int) and low <= each <= high for each in spellings)

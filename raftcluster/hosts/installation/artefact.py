@@ -87,7 +87,7 @@ class Wheel:
         return _parse(self.name)["version"]
 
     def fits(self, python: tuple[int, int]) -> bool:
-        """True if CPython of this version can install it. The platform is not compared."""
+        """Return True if CPython of this version can install it. The platform is not compared."""
         parts = _parse(self.name)
         for tag in parts["tag"].split("."):
             if tag in (f"py{python[0]}", f"py{python[0]}{python[1]}", f"cp{python[0]}{python[1]}"):
@@ -181,7 +181,7 @@ def installed_from() -> Path | None:
 
 
 def running() -> str:
-    """The hash of that artefact, or "". Does not verify the wheels."""
+    """Return the hash of that artefact, or "". Does not verify the wheels."""
     folder = installed_from()
     return "" if folder is None else hashlib.sha256((folder / SUMS).read_bytes()).hexdigest()
 
@@ -224,7 +224,7 @@ def build(folder: Path) -> Artefact:
 
 
 def given_or_built(given: Path | None, folder: Path) -> Artefact:
-    """The artefact `given`, else that of the running program, else one that is built in `folder`."""
+    """Return the artefact `given`, else that of the running program, else one that is built in `folder`."""
     source = given or installed_from()
     return read(source) if source is not None else build(folder)
 
@@ -278,7 +278,7 @@ def _parse(name: str) -> re.Match[str]:
 
 
 def _checkout(installed: Distribution) -> Path | None:
-    """The folder of sources from which it was installed, if any. Raises `Refusal` if that is gone."""
+    """Return the folder of sources from which it was installed, if any. Raises `Refusal` if that is gone."""
     origin = json.loads(installed.read_text("direct_url.json") or "{}")
     if "dir_info" not in origin:
         return None

@@ -41,13 +41,13 @@ class Software:
 
 
 def here() -> Software:
-    """The running program."""
+    """Return the running program."""
     release = installed_from()
     return Software() if release is None else found(release)
 
 
 def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
-    """The program in the folder `release`."""
+    """Return the program in the folder `release`."""
     prefix = release.parent.parent
     if package_files.is_file() and str(release) in package_files.read_text().splitlines():
         return Software(package=True)
@@ -59,7 +59,7 @@ def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
 
 
 def prefix_for(directory: str | os.PathLike[str]) -> str:
-    """The prefix of the running program if it was pushed for the node in `directory`, else ""."""
+    """Return the prefix of the running program if it was pushed for the node in `directory`, else ""."""
     software = here()
     return str(software.prefix) if software.is_for(directory) else ""
 

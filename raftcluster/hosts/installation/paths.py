@@ -56,7 +56,7 @@ class HostPaths:
         return f"{self.prefix}/bin/raftcluster"
 
     def files(self) -> dict[str, str]:
-        """The contents of "unit", "supervise" and "uninstall"."""
+        """Return the contents of "unit", "supervise" and "uninstall"."""
         values = {
             "OURS": _OURS,
             "PREFIX": self.prefix,
@@ -80,7 +80,7 @@ class HostPaths:
 
     @property
     def digest(self) -> str:
-        """Of the files' contents."""
+        """The digest of the files' contents."""
         return hashlib.sha256("\0".join(self.files().values()).encode()).hexdigest()
 
 

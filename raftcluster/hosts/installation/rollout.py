@@ -45,9 +45,11 @@ _PREPARATION: Final = (InstallStep.COPY, InstallStep.INSTALL, InstallStep.ARRANG
 def plan(
     found: InstalledState, artefact: Artefact, place: HostPaths, *, enter: bool, upgrade: bool, host: str
 ) -> list[InstallStep]:
-    """The missing steps. With `enter` the host becomes a node; with `upgrade` a node of another release is restarted.
+    """Return the missing steps.
 
-    Raises `Refusal` for a node of another release without `upgrade`. Pure.
+    With `enter` the host becomes a node; with `upgrade` a node of another release is restarted.
+
+    Raises `Refusal` for a node of another release without `upgrade`. This has no side effects.
     """
     runs = found.running == f"{place.prefix}/releases/{artefact.id}/venv/bin/python"
     if found.node and not upgrade and (found.current != artefact.id or (found.running and not runs)):
@@ -80,7 +82,7 @@ class Enrolment:
 
 @dataclass(slots=True)
 class Work:
-    """The progress of one host. Thread: one at a time."""
+    """The progress of one host. Only one thread at a time may use it."""
 
     target: TargetHost
     enter: bool = False
@@ -113,9 +115,9 @@ class Rollout:
 
     artefact: Artefact
     options: str
-    """Of `serve`, for hosts that have none yet."""
+    """Hosts that have no options of `serve` yet get these."""
     say: Callable[[str, str], None]
-    """Called with a host and what was done there. Thread: any."""
+    """Called with a host and what was done there. Any thread may use it."""
 
     def look(self, works: Sequence[Work], *, upgrade: bool = False) -> None:
         """Find the missing steps of each host. Changes nothing there."""
@@ -203,7 +205,7 @@ class Rollout:
 
 
 def failed(works: Sequence[Work]) -> PushFailed | None:
-    """The error to raise if a host has failed."""
+    """Return the error to raise if a host has failed."""
     names = ", ".join(each.name for each in works if each.error is not None)
     if not names:
         return None

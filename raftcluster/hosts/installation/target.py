@@ -58,7 +58,7 @@ class InstalledState:
 
 @dataclass(frozen=True, slots=True)
 class TargetHost:
-    """One host. Raises `PushFailed` if a script fails, and as `Shell.run`. Thread: any, one at a time."""
+    """One host. Raises `PushFailed` if a script fails, and as `Shell.run`. Only one thread at a time may use it."""
 
     name: str
     shell: Shell
@@ -130,7 +130,7 @@ class TargetHost:
         self._run_as_root(["sh", "-c", self.place.files()["uninstall"], "sh"])
 
     def command(self, *words: str) -> Any:
-        """The result of `raftcluster ... --json`. Raises the node's error as `PushFailed`."""
+        """Return the result of `raftcluster ... --json`. Raises the node's error as `PushFailed`."""
         words = (self.place.program, "-C", self.place.directory, *words, "--json")
         return self._from_json(self._run_as_root(["sh", "-c", COMMAND, "sh", *words], seconds=COMMAND_SECONDS))
 
@@ -156,7 +156,7 @@ class TargetHost:
 
 
 def packed(artefact: Artefact) -> str:
-    """The artefact as a tar file in base64, because a shell passes text only."""
+    """Return the artefact as a tar file in base64, because a shell passes text only."""
     files = {SUMS: artefact.sums.encode()}
     files |= {f"{WHEELS}/{each.name}": artefact.file(each).read_bytes() for each in artefact.wheels}
     memory = io.BytesIO()

@@ -72,7 +72,7 @@ def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
 
 
 def unready(statuses: Statuses) -> str:
-    """The reason why the next node must not stop; "" if it may. Pure."""
+    """Return the reason why the next node must not stop, or "" if it may. This has no side effects."""
     judges = [each for each in statuses.values() if each["role"] == "leader"]
     if len(judges) != 1:
         leaders = {row["name"] for each in statuses.values() for row in each["members"] if row["id"] == each["leader"]}

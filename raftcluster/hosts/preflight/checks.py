@@ -40,7 +40,7 @@ _INSTALL: Final = {
     "pacman": "-S --noconfirm",
     "apk": "add",
 }
-"""Package manager -> its arguments before the packages."""
+"""Maps each package manager to the arguments that stand before the packages."""
 _UNREACHED: Final = {
     Reach.ANOTHER: "another host answers",
     Reach.REFUSED: "refused",
@@ -167,7 +167,7 @@ def _unknown(text: str = "not checked: there is no way in") -> Finding:
 
 
 def _presented_keys(host: CheckedHost, login: Login) -> str:
-    """The fingerprints for the operator to compare, if the host's key is not known."""
+    """Return the fingerprints for the operator to compare, if the host's key is not known."""
     failure = host.failure.failure if isinstance(host.failure, SshFailed) else None
     if failure not in (Failure.KEY_UNKNOWN, Failure.KEY_CHANGED):
         return ""
@@ -197,7 +197,7 @@ def access_findings(host: CheckedHost, login: Login, keys: str = "") -> tuple[Fi
 
 
 def host_findings(host: CheckedHost, directory: str, checked: Checked) -> Iterator[tuple[Check, Finding]]:
-    """The checks that need the host's own facts alone."""
+    """Yield the findings of the checks that need only the host's own facts."""
     facts = host.facts
     if facts is None:
         first = list(Check).index(Check.PRIVILEGE)
@@ -296,7 +296,7 @@ def _clock(facts: HostFacts, off: float | None) -> Finding:
 
 
 def _firewall(facts: HostFacts, port: int) -> list[Finding]:
-    """One finding for each chain that blocks the port or may do so, else one."""
+    """Return a finding for each chain that blocks the port or may do so, or a single one if no chain does."""
     if "nft" not in facts.commands:
         return [_failed("there is no nft, which closes the port to other hosts", _install(facts, "nftables"))]
     if facts.ruleset is None:
@@ -318,7 +318,7 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
 
 
 def _install(facts: HostFacts, packages: str) -> str:
-    """The command that installs packages on the host."""
+    """Return the command that installs packages on the host."""
     found = (f"{name} {words} {packages}" for name, words in _INSTALL.items() if name in facts.commands)
     return next(found, f"install {packages}")
 
@@ -326,7 +326,7 @@ def _install(facts: HostFacts, packages: str) -> str:
 def _port_hosts(
     hosts: Sequence[CheckedHost], shell: Callable[[Candidate], Shell], here: HostFacts | None, port: int
 ) -> list[PortHost]:
-    """The hosts that have a Python, and this host."""
+    """Return the hosts that have a Python, and this host."""
     able = [(each.name, each.candidate, python) for each in hosts if (python := _any_python(each.facts))]
     own = here.host if here is not None else platform.node()
     names = [name for name, _, _ in able]
@@ -352,7 +352,7 @@ def _port_hosts(
 
 
 def _any_python(facts: HostFacts | None) -> str:
-    """An interpreter for the port tests: a supported one, else any from 3.8; "" if there is none."""
+    """Return an interpreter for the port tests: a supported one, else any from 3.8, or "" if there is none."""
     pythons = facts.pythons if facts is not None else ()
     found = [each for each in pythons if each.is_supported] or [each for each in pythons if each.version >= (3, 8, 0)]
     return found[0].path if found else ""
@@ -361,7 +361,10 @@ def _any_python(facts: HostFacts | None) -> str:
 def _port_findings(
     host: CheckedHost, ports: PortResults, known: Mapping[str, Candidate], opening: Mapping[str, str]
 ) -> tuple[Finding, Finding]:
-    """Connections to the host, and from it. `opening` has the commands that open the port of each blocked host."""
+    """Return the findings about connections to the host and from it.
+
+    `opening` has the commands that open the port of each blocked host.
+    """
     name = host.name
     port = host.candidate.port
     inward = {caller: reach for (caller, other), reach in ports.reached.items() if other == name}

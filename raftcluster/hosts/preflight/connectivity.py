@@ -99,7 +99,7 @@ class PortResults:
     """The results of `connect_all`."""
 
     reached: dict[tuple[str, str], Reach]
-    """By (caller, other host)."""
+    """Maps each pair of a calling and a called host to the result of the connection."""
     errors: dict[str, str]
     """By host: the reason why it could not listen or connect."""
     taken: frozenset[str]
@@ -109,7 +109,10 @@ class PortResults:
 
 
 def connect_all(hosts: Sequence[PortHost]) -> PortResults:
-    """Connect every host to every other. All listeners have ended when it returns. Thread: any; waits for seconds."""
+    """Connect every host to every other.
+
+    All listeners have ended when it returns. It blocks the calling thread for some seconds.
+    """
     tokens = {each.name: secrets.token_hex(16) for each in hosts if not each.closed}
     reached: dict[tuple[str, str], Reach] = {}
     listeners: list[RunningCommand] = []
@@ -148,7 +151,7 @@ def _listen(host: PortHost, token: str, listeners: list[RunningCommand]) -> str:
 
 
 def _connect(caller: PortHost, targets: Sequence[PortHost], tokens: Mapping[str, str]) -> tuple[dict[str, Reach], str]:
-    """The results by host, and an error or ""."""
+    """Return the results by host, and an error or ""."""
     wanted = [
         [each.name, each.addresses[caller.name], each.port, tokens[each.name]]
         for each in targets

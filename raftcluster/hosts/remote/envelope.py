@@ -20,7 +20,7 @@ OPENER: Final = """sh -c 'IFS= read -r line && eval "$line"'"""
 
 @dataclass(frozen=True, slots=True)
 class CommandEnvelope:
-    """One command."""
+    """Wraps one command, so that its result can be found in the output of a login."""
 
     command: Sequence[str]
     mark: str
@@ -37,7 +37,7 @@ class CommandEnvelope:
         return f"{self.mark}\n" in session.out
 
     def result(self, session: CommandResult) -> CommandResult | None:
-        """The command's part of the output of a session; None if the command did not reach its end."""
+        """Return the command's part of the output of a session, or None if the command did not reach its end."""
         out = session.out.split(f"{self.mark}\n")
         err = session.err.split(f"{self.mark}\n")
         if len(out) != 3:

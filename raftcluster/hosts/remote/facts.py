@@ -76,7 +76,7 @@ class HostFacts:
     clock_off: tuple[float, float] | None
     """The least and the greatest number of seconds by which its clock may be ahead of this host's."""
     system: dict[str, str]
-    """/etc/os-release."""
+    """These are the fields of /etc/os-release."""
     systemd: bool
     commands: frozenset[str]
     pythons: tuple[Python, ...]
@@ -96,7 +96,7 @@ class HostFacts:
     unread: str
     """The reason why the realm is unknown."""
     ruleset: list[Any] | None
-    """nft's listing."""
+    """This is the host's ruleset as nft lists it."""
     lacks: tuple[str, ...] = ()
     """The commands that an installation needs, and that are missing or only BusyBox's."""
 
@@ -107,7 +107,7 @@ class HostFacts:
 
 
 def query(shell: Shell, directory: str) -> HostFacts:
-    """Run the script on the host of `shell`, where `directory` is the data directory. Thread: any; waits.
+    """Run the script on the host of `shell`, where `directory` is the data directory. It blocks the calling thread.
 
     Raises as `Shell.run`, and `Refusal` if the host does not run POSIX shell commands.
     """
@@ -115,7 +115,7 @@ def query(shell: Shell, directory: str) -> HostFacts:
 
 
 def realm_of(shell: Shell) -> str:
-    """The host's trust realm. Raises as `query`, and `MissingPrivilege` if only root can tell."""
+    """Return the host's trust realm. Raises as `query`, and `MissingPrivilege` if only root can tell."""
     facts = _query(shell, _BEGIN + _REALM)
     if facts.realm is None:
         raise MissingPrivilege(
@@ -179,7 +179,7 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
 
 
 def _values(text: str) -> dict[str, str]:
-    """By name. A login shell may print text before the first one."""
+    """Return the script's values by name. A login shell may print text before the first one."""
     found: dict[str, list[str]] = {}
     name = ""
     for line in text.splitlines():
@@ -192,7 +192,7 @@ def _values(text: str) -> dict[str, str]:
 
 
 def enrolled_realm(listing: str) -> str | None:
-    """The first configured realm in the output of `realm list`, in upper case."""
+    """Return the first configured realm in the output of `realm list`, in upper case."""
     configured = False
     realm = None
     for line in listing.splitlines():
@@ -229,7 +229,10 @@ def _python(line: str) -> Python | None:
 
 
 def _free_bytes(line: str) -> int | None:
-    """Of `df -Pk`: file system, blocks, used, available, capacity, mounted on."""
+    """Return the free bytes in a line of `df -Pk`.
+
+    Its columns are file system, blocks, used, available, capacity and mount point.
+    """
     match = re.match(r"^.*\s(\d+)\s+(\d+)\s+(\d{1,18})\s+\d+%\s", line)
     return int(match[3]) * 1024 if match else None
 

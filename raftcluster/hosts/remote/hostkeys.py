@@ -53,7 +53,7 @@ class HostKey:
 
 
 def known_as(host: str, port: int) -> str:
-    """The name of a server in known_hosts files."""
+    """Return the name of a server in known_hosts files."""
     return host if port == PORT else f"[{host}]:{port}"
 
 
@@ -71,7 +71,7 @@ def scan(host: str, port: int = PORT) -> list[HostKey]:
 
 
 def parse_keys(text: str) -> list[HostKey]:
-    """The keys in known_hosts lines, in the order of `KINDS`. Malformed lines are ignored."""
+    """Return the keys in known_hosts lines, in the order of `KINDS`. Malformed lines are ignored."""
     found = set()
     for line in text.splitlines():
         parts = line.split()
@@ -104,8 +104,11 @@ def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
 
 
 def host_names(files: Iterable[Path]) -> list[str]:
-    """The host names in known_hosts files and /etc/hosts, sorted, for completion. Hashed names are left out, and so are
-    files that are too long or cannot be read."""
+    """Return the host names in known_hosts files and /etc/hosts, sorted, for completion.
+
+    Hashed names are left out, and so are
+    files that are too long or cannot be read.
+    """
     found: set[str] = set()
     for file in files:
         try:

@@ -65,7 +65,7 @@ class Askpass:
 
 
 def _folder_for_programs() -> str:
-    """A writable folder that is not mounted noexec, as /tmp is on hardened hosts. Raises `Refusal`."""
+    """Return a writable folder that is not mounted noexec, as /tmp is on hardened hosts. Raises `Refusal`."""
     folders = [tempfile.gettempdir(), os.environ.get("XDG_RUNTIME_DIR", ""), os.path.expanduser("~")]
     for folder in folders:
         if os.access(folder, os.W_OK) and not os.statvfs(folder).f_flag & os.ST_NOEXEC:
@@ -96,7 +96,10 @@ class Sudo:
         return self._shell.host
 
     def run(self, command: Sequence[str], stdin: str = "", seconds: float = SECONDS) -> CommandResult:
-        """As `Shell.run`. Raises `MissingPrivilege` if there is no sudo, or it does not accept the password."""
+        """Run a command as `Shell.run` does.
+
+        Raises `MissingPrivilege` if there is no sudo, or it does not accept the password.
+        """
         with self._lock:
             if self._access is None:
                 self._access = self._find_access()
@@ -104,11 +107,11 @@ class Sudo:
         return self._shell.run([*prefix, *command], password + stdin, seconds)
 
     def start(self, command: Sequence[str]) -> RunningCommand:
-        """As `Shell.start`, without root: no command that is read while it runs needs it."""
+        """Start a command as `Shell.start` does, but not as root. No command that is read while it runs needs root."""
         return self._shell.start(command)
 
     def _find_access(self) -> tuple[list[str], str]:
-        """The words before a command that make it run as root, and what sudo reads before the command's input."""
+        """Return the words that make a command run as root, and what sudo reads before the command's input."""
         kind = self._shell.run(["sh", "-s"], _ACCESS).out.strip()
         if kind == "root":
             return [], ""

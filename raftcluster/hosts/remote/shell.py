@@ -36,7 +36,7 @@ class CommandResult:
 
 
 class Shell(Protocol):
-    """A host on which commands can be run. Thread: any, several at once."""
+    """A host on which commands can be run. Several threads may use it at once."""
 
     @property
     def host(self) -> str:
@@ -59,7 +59,7 @@ class Shell(Protocol):
 
 
 class RunningCommand:
-    """A command whose output is read while it runs. Thread: one."""
+    """A command whose output is read while it runs. Only one thread may use it."""
 
     def __init__(
         self, command: Sequence[str], env: Mapping[str, str] | None = None, *, stdin: str = "", mark: str = ""
@@ -81,7 +81,7 @@ class RunningCommand:
             os.write(self._process.stdin.fileno(), stdin.encode())
 
     def line(self, seconds: float) -> str:
-        """The next line; empty after the end. Raises `Unavailable` on a timeout."""
+        """Return the next line. The result is empty after the end. Raises `Unavailable` on a timeout."""
         end = time.monotonic() + seconds
         while (line := self._read_line(end, seconds)) is not None:
             if self._mark and line.endswith(self._mark):
@@ -105,7 +105,7 @@ class RunningCommand:
         return line.decode(errors="replace")
 
     def close(self) -> None:
-        """Close its standard input and wait for its end; kill it after `CLOSE_SECONDS`. Idempotent."""
+        """Close its standard input and wait for its end; kill it after `CLOSE_SECONDS`. A second call does nothing."""
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
@@ -155,7 +155,7 @@ def _start(command: Sequence[str], stderr: int, env: Mapping[str, str] | None) -
 
 
 def _exchange(process: subprocess.Popen[bytes], name: str, stdin: bytes, end: float) -> tuple[bytes, bytes]:
-    """`Popen.communicate` with a limit of the output. Raises `Unavailable`, `TimeoutExpired`."""
+    """Do the same as `Popen.communicate`, but limit the output. Raises `Unavailable` or `TimeoutExpired`."""
     assert process.stdin is not None and process.stdout is not None and process.stderr is not None
     output = {process.stdout.fileno(): bytearray(), process.stderr.fileno(): bytearray()}
     os.set_blocking(process.stdin.fileno(), False)

@@ -160,7 +160,7 @@ class Ssh:
         return [*words, "--", self.host, OPENER]
 
     def run(self, command: Sequence[str], stdin: str = "", seconds: float = SECONDS) -> CommandResult:
-        """As `Shell.run`. Raises `SshFailed` if ssh itself fails."""
+        """Run a command as `Shell.run` does. Raises `SshFailed` if ssh itself fails."""
         envelope = CommandEnvelope(command, secrets.token_hex(16))
         session = run(self.command_line(), envelope.line + stdin, seconds, self._environment())
         if (result := envelope.result(session)) is not None:
@@ -276,5 +276,5 @@ def failure_of(text: str) -> Failure | None:
 
 
 def _quoted(path: Path) -> str:
-    """As ssh's options take paths with blanks."""
+    """Quote a path for an option of ssh, so that it may have blanks."""
     return f'"{path}"' if " " in str(path) else str(path)

@@ -25,7 +25,7 @@ FAILURE_SECONDS: Final = 1.0
 
 
 class Leaders(Followers):
-    """A node's streams of its leader, and their callbacks. Thread: any."""
+    """A node's streams of its leader, and their callbacks. Any thread may use it."""
 
     def __init__(self, leader: Callable[[], str | None]) -> None:
         """`leader()` returns the name of the present one."""
@@ -38,7 +38,7 @@ class Leaders(Followers):
         self._relay_followers = Followers()
 
     def watch(self) -> Iteration[Value]:
-        """{"leader": name or None} at once, and whenever it differs from the item before."""
+        """Return a stream that gives {"leader": name or None} at once, and again whenever the leader changes."""
         return self.add(Iteration(_Cursor(lambda: {"leader": self._leader()}, FAILURE_SECONDS)))
 
     def awatch(self) -> AsyncIteration[Value]:
@@ -60,7 +60,7 @@ class Leaders(Followers):
 
 
 class _Cursor:
-    """A `raftcluster.internal.waiting.aio.Cursor`."""
+    """Follows the changes of the leader. It is a `raftcluster.internal.waiting.aio.Cursor`."""
 
     def __init__(self, read: Callable[[], Value], seconds: float | None) -> None:
         """`read` returns the present item. Without a signal it is called again after `seconds`, or never with None."""
@@ -94,7 +94,7 @@ class _Cursor:
 
 
 class LeaderCallback(Background, Closing):
-    """The result of `on_leader`. To end the calls, close it or leave its `with`. Thread: any."""
+    """The result of `on_leader`. To end the calls, close it or leave its `with`. Any thread may use it."""
 
     def __init__(
         self, watch: Callable[[], Iteration[Value]], callback: Callable[[str | None], object], *, name: str = "leader"
@@ -110,7 +110,7 @@ class LeaderCallback(Background, Closing):
         self.start()
 
     def signal(self) -> None:
-        """For `Followers`. It does nothing: the stream gets the signal."""
+        """Do nothing, because the stream gets the signal. `Followers` needs this method."""
 
     def close(self) -> None:
         """End the calls, and wait up to 2 s for one that is running.

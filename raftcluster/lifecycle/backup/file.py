@@ -76,7 +76,7 @@ class BackupHeader:
     node: str
     """The name of the node that wrote the backup."""
     schema: dict[str, int]
-    """State machine -> version of its tables."""
+    """Maps the name of each state machine to the version of its tables."""
     index: int
     """The log index of the state."""
     anchor: bytes
@@ -339,7 +339,7 @@ def _write(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
 
 
 class BackupReader(Closing):
-    """Reads a backup file once, from beginning to end. Use as a context manager. Thread: one at a time.
+    """Reads a backup file once, from beginning to end. Use as a context manager. Only one thread at a time may use it.
 
     Nothing of a block is returned before its sum is verified. Raises as `verify`.
     """
@@ -349,7 +349,7 @@ class BackupReader(Closing):
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._name = os.fspath(path)
         self.rows: dict[str, int] = {}
-        """Table -> number of rows that were read."""
+        """Maps each table to the number of its rows that were read."""
         self.file_counts: dict[str, FileCounts] = {}
         """The counts of each kind of files, once `files` has ended."""
         self.sum = b""
@@ -374,7 +374,10 @@ class BackupReader(Closing):
         return self._file.tell() / self.bytes
 
     def chunks(self) -> Iterator[Chunk]:
-        """The rows: tables one after the other, each in the order of its keys. The trailer is compared at the end."""
+        """Yield the rows: tables one after the other, each in the order of its keys.
+
+        The trailer is compared at the end.
+        """
         try:
             for table, rows in validated(self._chunks()):
                 self.rows[table] = self.rows.get(table, 0) + len(rows)
@@ -484,7 +487,7 @@ def _damaged(name: str, reason: str) -> BackupDamaged:
 
 
 def _refusal(path: Path, error: OSError) -> RaftclusterError:
-    """The project's error for an operating system's error at the file `path`."""
+    """Return the project's error for an operating system's error at the file `path`."""
     text = f"{path}: {error.strerror}"
     if error.errno == errno.EEXIST:
         return Refusal(f"{path} exists already", subject=str(path), remedy="name another file, or remove it")

@@ -104,7 +104,7 @@ class StoppedNode(Closing):
         self.voters = voter_set.fold(self.anchor.voters if self.anchor else founders, changes)
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the stores. A second call does nothing."""
         self._store.close()
 
     @property

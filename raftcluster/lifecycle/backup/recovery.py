@@ -325,7 +325,7 @@ def _decide(
     force: bool,
     why: list[str],
 ) -> dict[str, Any]:
-    """The stored decision, else a new one, which is checked and stored."""
+    """Return the stored decision, else a new one, which is checked and stored."""
     view = state.view()
     facts = _facts(directory, view)
     me = node["node_id"]
@@ -376,7 +376,7 @@ def _decide(
 
 
 def _stored_decision(file: Path) -> dict[str, Any] | None:
-    """The content of recover.json; None if there is none. Raises `StorageFailed` if it is damaged."""
+    """Return the content of recover.json, or None if there is none. Raises `StorageFailed` if it is damaged."""
     stored = read_object(file)
     if stored is None:
         return None
@@ -392,7 +392,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
 
 
 def _has_certificate(keystore: Keystore) -> bool:
-    """False if this node has lost its certificate: then it cannot link with any member, even if they answer."""
+    """Return False if this node has lost its certificate: then it cannot link with any member, even if they answer."""
     try:
         keystore.check(keystore.trust())
     except RaftclusterError:
@@ -588,7 +588,7 @@ def _carry_out(
 
 
 def _origin(decision: dict[str, Any], name: str, index: int) -> Any:
-    """The command that records the former cluster in the audit trail."""
+    """Return the command that records the former cluster in the audit trail."""
     author, reason = decision["why"]
     return attributed(["recovered", decision["former"][0], index], author, name, reason)
 

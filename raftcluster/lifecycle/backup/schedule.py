@@ -58,7 +58,7 @@ class _Schedule(NamedTuple):
 
 
 def _checked(value: Value) -> _Schedule:
-    """The schedule in a value of `KEY`. Raises `Rejected`."""
+    """Return the schedule in a value of `KEY`. Raises `Rejected`."""
     if not isinstance(value, dict) or {*value, "with_mail"} != set(_Schedule._fields):
         raise invalid(KEY, value, "use `raftcluster backup schedule`")
     folder, every, keep, with_mail = (value.get(name, False) for name in _Schedule._fields)
@@ -172,7 +172,7 @@ class ScheduledBackups:
     astatus = twin(status)
 
     def troubles(self) -> dict[str, str]:
-        """Alarms by code."""
+        """Return the texts of the present alarms, by their codes."""
         return {"backup": failure} if (failure := self._failure or self._incomplete) else {}
 
     def start(self) -> None:

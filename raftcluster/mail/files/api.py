@@ -306,7 +306,7 @@ class SharedFiles:
         return [_row(each) for each in self._entries()]
 
     def _prefixes(self, name: str) -> list[str]:
-        """Those of the keys of one file or of all: the cluster's, and each member's."""
+        """Return the prefixes of the keys of one file or of all: the cluster's, and each member's."""
         prefix = to_key(name) if name else PREFIX
         return [prefix, *(override(each["name"], prefix) for each in self._overview()["members"])]
 
@@ -357,7 +357,7 @@ def _no_file(name: str, which: str = "") -> Rejected:
 
 
 def _check_text(name: str, text: str) -> None:
-    """The check that each host will make. A host without Postfix leaves it to them."""
+    """Check a text as each host will. A host without Postfix leaves that to them."""
     try:
         if find("postmap"):
             with TemporaryDirectory(prefix="raftcluster-") as folder:

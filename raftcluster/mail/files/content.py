@@ -25,12 +25,12 @@ _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,99}}\.(?:table|txt|{'|'.join(
 
 
 def is_name(name: str) -> bool:
-    """True for the name of a shared file. No path is one, and no index, whose content Postfix would trust."""
+    """Return True for the name of a shared file. No path is one, and no index, whose content Postfix would trust."""
     return bool(_NAME.fullmatch(name))
 
 
 def to_key(name: str) -> str:
-    """The key of a file. Raises `Rejected` for any other name."""
+    """Return the key of a file. Raises `Rejected` for any other name."""
     if not is_name(name):
         remedy = "use up to 100 of a-z 0-9 _ - and one of the endings .table .cidr .pcre .regexp .txt"
         raise Rejected(f"{name!a:.120} is no name of a shared file", subject="name", remedy=remedy)
@@ -38,7 +38,7 @@ def to_key(name: str) -> str:
 
 
 def clean(name: str, content: bytes) -> str:
-    """The text of a file as people save it; each line ends with LF. Raises `Rejected` for what is no text."""
+    """Return the text of a file as people save it; each line ends with LF. Raises `Rejected` for what is no text."""
     text = to_text(content)
     if found := re.search("[\0\ufffd]", text):
         number = text.count("\n", 0, found.start()) + 1
@@ -52,7 +52,7 @@ def clean(name: str, content: bytes) -> str:
 
 
 def pack(name: str, text: str) -> bytes:
-    """The value for a text. Raises `Rejected` if it is too large."""
+    """Return the value for a text. Raises `Rejected` if it is too large."""
     packed = zlib.compress(text.encode())
     if len(packed) > FILE_PACKED_BYTES:
         fault = f"{name} has {len(packed)} bytes when compressed, more than {FILE_PACKED_BYTES}"

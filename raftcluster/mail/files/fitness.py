@@ -58,7 +58,10 @@ def _pattern_fault(configuration: Configuration, pattern: str) -> str:
 
 
 def _network_fault(pattern: str) -> str:
-    """Postfix takes all else for a host name, which may match nothing but does no harm."""
+    """Return what is wrong with a network.
+
+    Postfix takes all else for a host name, which may match nothing but does no harm.
+    """
     if pattern.startswith("/") or not re.fullmatch(r"(?=.*[:/])[][0-9a-fA-F:./]+", pattern):
         return ""
     network = re.sub(r"^\[([^]]*)\](?=/|$)", r"\1", pattern)

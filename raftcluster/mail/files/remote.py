@@ -43,10 +43,10 @@ class RemoteFiles(ApiPart):
 
     @CALLS.declared("files.get", right="change")
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersionDict:
-        """The stored version of a file."""
+        """Return the stored version of a file."""
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
-        """`get`, with the `text` in place of the `value`."""
+        """Do the same as `get`, but return the `text` in place of the `value`."""
         version = dict(self.get(name, node=node, revision=revision))
         text = content.unpack(name, version.pop("value"))
         return {**version, "text": text}
@@ -58,7 +58,7 @@ class RemoteFiles(ApiPart):
 
     @CALLS.declared("files.log", right="change")
     def log(self, name: str = "", *, limit: int = 100) -> list[FileRowDict]:
-        """The latest changes."""
+        """Return the latest changes."""
 
     @CALLS.declared("files.rollback", right="change")
     @draws_one_id
@@ -73,8 +73,8 @@ class RemoteFiles(ApiPart):
 
     @CALLS.declared("files.stored", right="change")
     def stored(self) -> list[FileRowDict]:
-        """The files, without their text."""
+        """Return the files, without their text."""
 
     @CALLS.declared("files.hosts", right="change")
     def hosts(self) -> list[FileHostDict]:
-        """The state of each member's folder."""
+        """Return the state of each member's folder."""

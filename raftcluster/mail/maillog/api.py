@@ -157,7 +157,7 @@ class MailLog:
         return files.entries(self.folder, since)
 
     def page(self, after: int = 0, since: float = 0.0) -> LogPage:
-        """Lines as they are in the files: see `files.page`."""
+        """Return lines as they are in the files: see `files.page`."""
         return files.page(self.folder, after, since)
 
     def flush(self, seconds: float = 10.0) -> bool:
@@ -201,13 +201,13 @@ class MailLog:
         }
 
     def troubles(self) -> dict[str, str]:
-        """The problems for `Node.status`."""
+        """Return the problems for `Node.status`."""
         writer = self._writer
         trouble = self._trouble if writer is None else writer.trouble
         return {"maillog": trouble} if trouble else {}
 
     def durable(self) -> int:
-        """The number up to which entries may leave the node: see `writer`."""
+        """Return the number up to which entries may leave the node: see `writer`."""
         if (writer := self._writer) is not None:
             return writer.durable
         try:
@@ -216,7 +216,7 @@ class MailLog:
             return 0
 
     def close(self) -> None:
-        """Write the queued entries and end the threads. Idempotent."""
+        """Write the queued entries and end the threads. A second call does nothing."""
         with self._lock:
             self._closed = True
             writer, exporter = self._writer, self._exporter

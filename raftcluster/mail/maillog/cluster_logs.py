@@ -28,7 +28,7 @@ POLL_SECONDS: Final = 0.2
 
 
 class ClusterLogs:
-    """Reads the members' mail logs, and sends them this node's. Thread: any."""
+    """Reads the members' mail logs, and sends them this node's. Any thread may use it."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class ClusterLogs:
         return MergedLog(new_sources(), since, follow, self._closing, new_sources)
 
     def sources(self) -> dict[str, Source]:
-        """Each member's log, by its name."""
+        """Return each member's log, by its name."""
         return self._new_sources(set())
 
     def _new_sources(self, known_ids: set[str]) -> dict[str, Source]:

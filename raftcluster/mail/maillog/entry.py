@@ -1,7 +1,9 @@
-"""Entries of the mail log: one decision about one recipient of one message. Pure.
+"""Entries of the mail log: one decision about one recipient of one message.
 
 An entry is a line of JSON without its empty fields. `sequence` and `time` come first, so that lines are found and
 merged without parsing them.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -68,21 +70,21 @@ class MailLogEntry(NamedTuple):
     degraded: bool = False
     """True if the cluster did not decide in time."""
     lost: int = 0
-    """With `Dropped`: the number of missing entries."""
+    """In an entry with the action `Dropped`, this many entries are missing."""
     sequence: int = 0
     """The number of the entry on this node. A gap means that entries are missing."""
     delayed_seconds: int = 0
-    """With `waited`: the seconds since the first attempt."""
+    """In an entry with the reason `waited`, this many seconds have passed since the first attempt."""
 
     def record(self) -> dict[str, Any]:
-        """The JSON object."""
+        """Return the JSON object."""
         return {
             "sequence": self.sequence,
             **{name: value for name, value in zip(self._fields, self, strict=True) if value},
         }
 
     def line(self, sequence: int) -> bytes:
-        """The line in the file, with this number."""
+        """Return the line in the file, with this number."""
         pairs = [
             name + (_quoted(value) if type(value) is str else "true" if value is True else repr(value))
             for name, value in zip(_NAMES, self._replace(sequence=0), strict=True)
@@ -114,7 +116,7 @@ _VALID_TYPES: Final = [tuple(map(type, MailLogEntry(time, action=""))) for time 
 
 
 def to_lines(entries: Iterable[MailLogEntry | Decision], first: int) -> bytes:
-    """The lines in the file, with numbers from `first` on."""
+    """Return the lines in the file, with numbers from `first` on."""
     lines, last_time, stamp = [], None, ""
     for sequence, entry in enumerate(entries, first):
         if type(entry) is not tuple:
@@ -151,7 +153,7 @@ def _decision_line(
 
 
 def action_of(verdict: Verdict) -> str:
-    """The entry's action for a verdict."""
+    """Return the entry's action for a verdict."""
     if verdict.action == DEFER:
         return NOT_VERIFIED if verdict.reason == "early" else REJECTED
     return VERIFIED if verdict.reason in ("known", "waited", "client") else PASSED
@@ -162,7 +164,7 @@ def _cut(value: object) -> str:
 
 
 def sequence_of(line: bytes) -> int | None:
-    """The number of a line or of its beginning; None if there is none, or it may be incomplete."""
+    """Return the number of a line or of its beginning, or None if there is none, or it may be incomplete."""
     if not line.startswith(_START):
         return None
     number, comma, _ = line[len(_START) :].partition(b",")
@@ -170,14 +172,14 @@ def sequence_of(line: bytes) -> int | None:
 
 
 def time_of(line: bytes) -> float | None:
-    """The time of a line, which may be malformed behind it; None if it has none."""
+    """Return the time of a line, which may be malformed behind it, or None if it has none."""
     if found := _TIME.match(line):
         return float(found[1])
     return None if (entry := parse(line)) is None else entry.time
 
 
 def parse(line: bytes) -> MailLogEntry | None:
-    """The entry of a line; None if it is malformed. Fields of later versions are ignored."""
+    """Return the entry of a line, or None if it is malformed. Fields of later versions are ignored."""
     try:
         text = line.strip(_JSON_SPACE).decode("utf-8", "surrogatepass")
         record, end = _decode_json(text)

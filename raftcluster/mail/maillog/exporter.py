@@ -47,9 +47,9 @@ log = logging.getLogger("raftcluster.maillog")
 RETRY_SECONDS: Final = (0.5, 60.0)
 """The first pause after a failure, and the longest; it doubles each time."""
 LOOK_SECONDS: Final = 1.0
-"""Between two checks of an idle connection."""
+"""An idle connection is checked at this interval."""
 SAVE_SECONDS: Final = 5.0
-"""Between two writes of the position."""
+"""The position is written at this interval."""
 STEADY_SECONDS: Final = 5.0
 """A connection works after this time; some receivers refuse it only after the handshake."""
 ALARM_SECONDS: Final = 60.0
@@ -70,7 +70,7 @@ class _Group(NamedTuple):
 
 
 class Exporter(Background):
-    """Thread: `wake` from any, the other methods from any but the tick thread."""
+    """Sends the mail log to its receiver. Any thread may use it, but the tick thread may call only `wake`."""
 
     def __init__(self, folder: Path, device: Device, settings: MailLogSettings, durable: Callable[[], int]) -> None:
         """Export the log in `folder`. The very first export begins with the next entry that is written.
@@ -130,7 +130,7 @@ class Exporter(Background):
         }
 
     def close(self) -> None:
-        """End the connection in order, save the position and end the thread. Idempotent."""
+        """End the connection in order, save the position and end the thread. A second call does nothing."""
         self._closed.set()
         self._changed.set()
         self._wake.set()
@@ -166,7 +166,10 @@ class Exporter(Background):
         self._changed.wait(seconds)
 
     def _session(self) -> None:
-        """One connection, until the settings change or the exporter closes. Raises `OSError` if it breaks."""
+        """Export over one connection, until the settings change or the exporter closes.
+
+        Raises `OSError` if it breaks.
+        """
         settings = self._settings
         self._set_state("connecting")
         self._resume()

@@ -61,7 +61,7 @@ class LogPage(NamedTuple):
 
 
 def files(folder: Path) -> list[LogFile]:
-    """The files, oldest first; empty if there is no folder. Raises `OSError`."""
+    """Return the files, oldest first. The result is empty if there is no folder. Raises `OSError`."""
     try:
         names = os.listdir(folder)
     except FileNotFoundError:
@@ -117,7 +117,7 @@ def page(
 
 
 def entries(folder: Path, since: float = 0.0, after: int = 0) -> Iterator[MailLogEntry]:
-    """All entries that are kept, oldest first. Raises `OSError`."""
+    """Yield all entries that are kept, oldest first. Raises `OSError`."""
     while True:
         lines, after, end, _ = page(folder, after, since)
         yield from (entry for line in lines if (entry := parse(line)) is not None)
@@ -126,7 +126,7 @@ def entries(folder: Path, since: float = 0.0, after: int = 0) -> Iterator[MailLo
 
 
 class Appender:
-    """The only writer of a folder. Not thread-safe. Raises `OSError` if the disk fails."""
+    """The only writer of a folder. Only one thread at a time may use it. Raises `OSError` if the disk fails."""
 
     def __init__(
         self, folder: Path, settings: MailLogSettings, is_date_certain: Callable[[], bool] = lambda: True
@@ -214,7 +214,7 @@ class Appender:
             total -= size.st_size
 
     def close(self) -> None:
-        """Idempotent; `append` opens the file again."""
+        """Close the file if it is open. `append` opens it again."""
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             os.close(descriptor)
@@ -258,7 +258,7 @@ class Appender:
 
 
 def exported(folder: Path) -> int | None:
-    """The exporter's saved position, or None. Raises `OSError`."""
+    """Return the exporter's saved position, or None. Raises `OSError`."""
     try:
         saved: Any = json.loads((folder / POSITION).read_bytes())
     except (FileNotFoundError, ValueError):
@@ -288,7 +288,7 @@ def _last_written(folder: Path) -> int:
 
 
 def _locate(descriptor: int, after: int) -> int:
-    """An offset at most a few blocks before the first line with a greater number than `after`."""
+    """Return an offset at most a few blocks before the first line with a greater number than `after`."""
     low, high = 0, os.fstat(descriptor).st_size
     while high - low > _BLOCK_BYTES:
         middle = (low + high) // 2
@@ -311,7 +311,7 @@ def _cut_torn_line(path: Path) -> None:
 
 
 def _blocks_backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """Offsets and blocks from the end of a file; they overlap, so each line is complete in one of them.
+    """Yield offsets and blocks from the end of a file; they overlap, so each line is complete in one of them.
 
     One block is not enough, since a power failure may leave long runs of zeros.
     """

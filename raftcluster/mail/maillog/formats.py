@@ -37,13 +37,13 @@ from raftcluster.mail.maillog.entry import (
 from raftcluster.mail.maillog.postgrey import PROGRAM, postgrey_text
 
 VALUE_BYTES: Final = 1_000
-"""The longest value before it is escaped, as in CEF's own dictionary ..."""
+"""A value is cut to this length before it is escaped, as in CEF's own dictionary."""
 SHORT_BYTES: Final = 250
-"""... and in lines that would be longer than `LINE_BYTES` otherwise."""
+"""Values are cut to this length in a line that would otherwise be longer than `LINE_BYTES`."""
 LINE_BYTES: Final = 7_000
 """Receivers accept messages of 8 KiB."""
 SYSLOG_FACILITY: Final = 2
-"""mail"""
+"""This is syslog's facility `mail`."""
 SEQUENCE_MAX: Final = 2_147_483_647
 _HOST_CHARACTERS: Final = 255
 _ACTION_BYTES: Final = 63
@@ -74,7 +74,7 @@ class EntryKind(NamedTuple):
     """The signature id in CEF, and MSGID in syslog."""
     name: str
     cef_severity: int
-    """0 to 10."""
+    """CEF's severities go from 0 to 10."""
 
 
 FIELDS: Final = tuple(name for name in MailLogEntry._fields if name not in ("time", "sequence"))
@@ -143,7 +143,10 @@ KINDS: Final = {
         7,
     ),
 }
-"""By category and action. The ids never change and are never reused: filters depend on them."""
+"""Maps a category and an action to the kind of entry.
+
+The ids never change and are never reused: filters depend on them.
+"""
 OTHER: Final = EntryKind(
     EventKind(
         "94a5d2e7-1f3c-4e86-b70d-8c5e2a6f9d13",
@@ -159,12 +162,12 @@ OTHER: Final = EntryKind(
 
 
 def kind(category: str, action: str) -> EntryKind:
-    """`OTHER` for the categories of embedding products."""
+    """Return the kind of an entry. It is `OTHER` for the categories of embedding products."""
     return KINDS.get((category, action), OTHER)
 
 
 def event(entry: MailLogEntry, device: Device) -> Event:
-    """The entry for the operating system's event log."""
+    """Return the entry for the operating system's event log."""
     fields: dict[str, Field] = {name: getattr(entry, name) for name in FIELDS}
     origin = device.cluster_id, device.cluster, device.node_id, device.node
     return Event(kind(entry.category, entry.action).event, entry.time, entry.sequence, *origin, fields)
@@ -210,7 +213,7 @@ CEF_KEYS: Final = {
 
 
 def cef_line(entry: MailLogEntry, device: Device) -> str:
-    """The entry in CEF, without a line end."""
+    """Return the entry in CEF, without a line end."""
     extension = _extension(entry, device, VALUE_BYTES)
     if len(extension.encode()) > LINE_BYTES:
         extension = _extension(entry, device, SHORT_BYTES)
@@ -290,7 +293,7 @@ def _header_field(text: str) -> str:
 
 
 def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
-    """A truncated value with replacements for what is not printable; its line ends are left to the caller."""
+    """Return a truncated value with replacements for what is not printable; its line ends are left to the caller."""
     if len(text) > value_bytes // 4 and len(data := text.encode("utf-8", "replace")) > value_bytes:
         text = data[:value_bytes].decode("utf-8", "ignore")
     if text.isprintable():
@@ -302,7 +305,7 @@ def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
 
 
 def syslog_message(entry: MailLogEntry, device: Device, pid: int, *, as_postgrey: bool = False) -> bytes:
-    """The entry as an RFC 5424 message."""
+    """Return the entry as an RFC 5424 message."""
     priority, host, signature, ids = _recurring_fields(device, entry.category, entry.action)
     stamp = _stamp(entry.time)
     if as_postgrey and entry.category == GREYLISTING:
@@ -331,5 +334,5 @@ def _recurring_fields(device: Device, category: str, action: str) -> tuple[str, 
 
 
 def octet_counted(message: bytes) -> bytes:
-    """The message framed for TCP or TLS: RFC 6587, 3.4.1; RFC 5425, 4.3."""
+    """Return the message framed for TCP or TLS: RFC 6587, 3.4.1; RFC 5425, 4.3."""
     return b"%d %s" % (len(message), message)

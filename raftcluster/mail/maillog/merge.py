@@ -39,7 +39,7 @@ FROM_THE_END: Final = -1
 WAIT_SECONDS: Final = 5.0
 """The longest time for which a node waits for new entries before it answers."""
 ANSWER_SECONDS: Final = 10.0
-"""Beyond that."""
+"""A member may take this long for its answer, beyond the time for which it was asked to wait."""
 RETRY_SECONDS: Final = 1.0
 HOLD_SECONDS: Final = 0.5
 PAGES: Final = 2
@@ -71,7 +71,7 @@ class Batch(NamedTuple):
     notices: list[Notice]
 
     def to_value(self) -> dict[str, Value]:
-        """The plain form, in which `Client.logs` returns it."""
+        """Return the plain form, in which `Client.logs` returns it."""
         entries = [[node, entry.record()] for node, entry in self.entries]
         return {"entries": entries, "notices": [[*each] for each in self.notices]}
 
@@ -84,11 +84,11 @@ class LineBatch(NamedTuple):
     notices: list[Notice]
 
     def to_value(self) -> dict[str, Value]:
-        """The plain form, which a client gets."""
+        """Return the plain form, which a client gets."""
         return {"lines": self.lines, "notices": [[*each] for each in self.notices]}
 
     def parsed(self) -> Batch:
-        """The batch, without malformed lines."""
+        """Return the batch, without malformed lines."""
         pairs = (line.partition(b"\t") for line in self.lines.split(b"\n")[:-1])
         return Batch([Logged(node.decode(), entry) for node, _, line in pairs if (entry := parse(line))], self.notices)
 
@@ -102,12 +102,15 @@ Batches = Iterable[Batch | Mapping[str, Value]]
 
 
 def greylist_entries(batches: Batches) -> Iterator[Logged]:
-    """The entries without those of other protections, and of the log itself."""
+    """Return the entries without those of other protections, and of the log itself."""
     return (each for batch in batches for each in to_batch(batch).entries if each.entry.category == GREYLISTING)
 
 
 def to_batch(given: Batch | Mapping[str, Value]) -> Batch:
-    """A batch, also in the plain form in which `Client.logs` returns it. Fields of later versions are ignored."""
+    """Return a batch, also in the plain form in which `Client.logs` returns it.
+
+    Fields of later versions are ignored.
+    """
     if isinstance(given, Batch):
         return given
     entries = [
@@ -156,14 +159,14 @@ class MergedLog:
             yield from map(LineBatch.parsed, batches)
 
     def line_batches(self) -> Generator[LineBatch, None, None]:
-        """The batches unparsed, instead of iterating over it."""
+        """Yield the batches without parsing them. Use this in place of iterating over the log."""
         try:
             yield from self._batches()
         finally:
             self.close()
 
     def close(self) -> None:
-        """Idempotent."""
+        """End the reading. A second call does nothing."""
         self._closed.set()
 
     def _start(self, name: str, source: Source, after: int, since: float) -> None:
@@ -197,7 +200,7 @@ class MergedLog:
                 yield from self._batched(lines)
 
     def _batched(self, lines: Iterable[_Line]) -> Iterator[LineBatch]:
-        """The last batch may be empty."""
+        """Yield the lines in batches, of which the last may be empty."""
         batch: list[bytes] = []
         size = 0
         for _, line in lines:
@@ -299,14 +302,14 @@ class MemberSource:
             raise
 
     def close(self) -> None:
-        """Disconnect. Idempotent."""
+        """Disconnect. A second call does nothing."""
         if self._stream is not None:
             self._stream.close()
             self._stream = None
 
 
 def serve(stream: MessageStream, source: Source) -> None:
-    """Send this node's log to a member until it disconnects. Blocks; on a stream thread."""
+    """Send this node's log to a member until it disconnects. This blocks the thread of the stream."""
     while True:
         match stream.receive(MAILLOG_IDLE_SECONDS):
             case {"after": int(after), "since": int() | float() as since, "wait": int() | float() as wait}:

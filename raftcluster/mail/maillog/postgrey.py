@@ -39,7 +39,7 @@ def postgrey_lines(batches: Batches) -> Iterator[str]:
 
 
 def postgrey_text(entry: MailLogEntry) -> str:
-    """The text of postgrey's message. Like postgrey it leaves out empty fields, and so the null sender."""
+    """Return the text of postgrey's message. Like postgrey it leaves out empty fields, and so the null sender."""
     is_deferred = entry.action in (REJECTED, NOT_VERIFIED)
     if entry.action == NOT_VERIFIED:
         reason = f"early-retry ({entry.seconds_left}s missing)"
@@ -60,7 +60,7 @@ def postgrey_text(entry: MailLogEntry) -> str:
 
 
 def reject_line(node: str, entry: MailLogEntry) -> str:
-    """A deferral as a line of Postfix's smtpd."""
+    """Return a deferral as a line of Postfix's smtpd."""
     client, recipient = f"{_word(entry.client_name or 'unknown')}[{_word(entry.client)}]", _word(entry.recipient)
     return (
         f"{_head(node, entry, 'postfix/smtpd')}NOQUEUE: reject: RCPT from {client}: 450 4.2.0 <{recipient}>: "

@@ -1,4 +1,7 @@
-"""Settings of a node's mail log: keys below `local/maillog/`, which never leave the node. Pure."""
+"""Settings of a node's mail log: keys below `local/maillog/`, which never leave the node.
+
+This module is pure: it uses no clock and does no input or output.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +65,7 @@ class MailLogSettings:
 
     @classmethod
     def of(cls, values: Mapping[str, Value]) -> Self:
-        """The settings with these keys and values. Raises `Rejected` for an unknown key."""
+        """Return the settings with these keys and values. Raises `Rejected` for an unknown key."""
         named: dict[str, Any] = {}
         for key, value in values.items():
             name = key.removeprefix(PREFIX)
@@ -74,11 +77,11 @@ class MailLogSettings:
         return cls(**named)
 
     def export_settings(self) -> tuple[str, ...]:
-        """The settings whose change needs a new connection."""
+        """Return the settings whose change needs a new connection."""
         return tuple(value for name, value in self.values().items() if name.startswith("export"))
 
     def values(self) -> dict[str, Value]:
-        """By name."""
+        """Return the settings by their names."""
         return asdict(self)
 
 
@@ -92,7 +95,7 @@ _RANGES: Final = {
 
 
 def parse_receiver(export: str) -> tuple[str, tuple[str, int]]:
-    """Protocol, host and port of the setting `export`. Raises `Rejected`."""
+    """Return the protocol, host and port of the setting `export`. Raises `Rejected`."""
     if export == SYSTEM:
         return SYSTEM, ("", 0)
     try:

@@ -46,10 +46,10 @@ class ExportTarget(ABC):
 
     @abstractmethod
     def ended(self) -> str | None:
-        """The reason why the connection has ended, or None."""
+        """Return the reason why the connection has ended, or None."""
 
     def pending(self) -> int:
-        """The number of bytes at the end that the receiver's host has not acknowledged."""
+        """Return the number of bytes at the end that the receiver's host has not acknowledged."""
         return 0
 
     def finish(self) -> bool:

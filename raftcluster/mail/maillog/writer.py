@@ -48,13 +48,13 @@ ERROR_LOG_SECONDS: Final = 30.0
 
 
 def free_bytes(folder: Path) -> int:
-    """The disk space available to this user."""
+    """Return the disk space available to this user."""
     found = os.statvfs(folder if folder.exists() else folder.parent)
     return found.f_bavail * found.f_frsize
 
 
 class MailLogWriter(Background):
-    """Thread: `put` from any, it never waits; the others from any but the tick thread."""
+    """Writes the mail log. Any thread may use it, but the tick thread may call only `put`, which never waits."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class MailLogWriter(Background):
         """The number of those that the log has reported. Used by the thread only."""
         self._queue: deque[MailLogEntry | Decision] = deque()
         self._lock = threading.RLock()  # A signal's handler may make a call within a call.
-        """Guards `dropped`."""
+        """This lock guards `dropped`."""
         self._write_error = ""
         self._sync_error = ""
         self._logged_at = 0.0

@@ -13,7 +13,7 @@ from raftcluster.native import kernel
 
 @kernel
 def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OSError]:
-    """For each socket the bytes that it has, none at the end of its stream; or the error."""
+    """Return for each socket the bytes that it has, or its error. At the end of its stream the bytes are empty."""
     results: list[bytes | OSError] = []
     for each in sockets:
         try:
@@ -25,7 +25,7 @@ def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OS
 
 @kernel
 def send_to_each(sockets: list[socket], messages: list[bytes]) -> list[int | OSError]:
-    """For each socket the number of bytes that it has taken of its message, or the error."""
+    """Return for each socket the number of bytes that it has taken of its message, or the error."""
     results: list[int | OSError] = []
     for each, data in zip(sockets, messages, strict=True):
         try:

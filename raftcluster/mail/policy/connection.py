@@ -34,7 +34,7 @@ class PolicyConnection:
         """Nothing more is read. A client may half-close and still wait for its answers."""
         self._on_request = on_request
         self._parser: Parser | None = None
-        """None while no received bytes wait."""
+        """This is None while no received bytes wait."""
         self._is_backed_up = False
         """True if data came while too many answers were unread, until all waiting requests are taken up."""
         self._waiting: list[tuple[bytes, float]] = []
@@ -91,12 +91,12 @@ class PolicyConnection:
         return not (self.unsent or self.has_eof)
 
     def events(self) -> int:
-        """The events of epoll that the connection waits for. Without any, and without a check, it has ended."""
+        """Return the events of epoll that the connection waits for. Without any, and without a check, it has ended."""
         is_paused = self._is_backed_up or len(self._waiting) >= POLICY_WAITING_READS
         return (0 if is_paused or self.has_eof else EPOLLIN) | (EPOLLOUT if self.unsent else 0)
 
     def overdue(self, now: float, idle_seconds: float, request_seconds: float) -> str | None:
-        """The reason to disconnect the client, or None."""
+        """Return the reason to disconnect the client, or None."""
         waited = now - self._since
         if len(self.unsent) > POLICY_UNSENT_BYTES and waited > request_seconds:
             return "does not read its answers"

@@ -33,7 +33,7 @@ _ONE: Final = struct.pack("Q", 1)
 
 
 class PolicyPoller:
-    """Thread: the server's; `wake` any."""
+    """Waits for the sockets of the policy server, on the server's thread. Any thread may call `wake`."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class PolicyPoller:
             self._waker.write(_ONE)
 
     def wait(self, seconds: float) -> list[PolicyConnection]:
-        """The connections that can be read. Accepts new ones."""
+        """Wait for connections that can be read, and return them. New connections are accepted meanwhile."""
         readable = []
         for descriptor, _ in self._epoll.poll(seconds):
             if (connection := self._by_descriptor.get(descriptor)) is not None:
@@ -157,7 +157,7 @@ class PolicyPoller:
         self._epoll.register(listener, select.EPOLLIN)
 
     def stop_listening(self) -> None:
-        """Idempotent."""
+        """Accept no more connections. A second call does nothing."""
         while self._listeners:
             descriptor, listener = self._listeners.popitem()
             self._epoll.unregister(descriptor)
@@ -172,7 +172,10 @@ class PolicyPoller:
         self._epoll.close()
 
     def _register(self, connection: PolicyConnection, events: int) -> None:
-        """Without events it leaves the set: epoll would report a hang-up again and again."""
+        """Tell epoll what a connection waits for.
+
+        One without events leaves the set, since epoll would report a hang-up again and again.
+        """
         if self.connections[connection]:
             self._epoll.unregister(connection.socket)
             self.connections[connection] = 0

@@ -51,7 +51,7 @@ def to_smtpd_address(address: str) -> str:
 
 
 def queue_directory() -> str:
-    """Postfix's queue directory as `postconf` reports it, or Postfix's default where that is not possible."""
+    """Return Postfix's queue directory as `postconf` reports it, or Postfix's default where that is not possible."""
     try:
         return postconf("-xh", "queue_directory").strip() or QUEUE_DIRECTORY
     except Refusal:

@@ -78,7 +78,10 @@ class Parser:
         self._buffer += data
 
     def next(self) -> Attributes | None:
-        """The next complete request, or None. Raises `FrameError` for malformed input, from then on at every call."""
+        """Return the next complete request, or None.
+
+        Raises `FrameError` for malformed input, from then on at every call.
+        """
         if self._error is not None:
             raise self._error
         try:
@@ -134,7 +137,7 @@ class Grammar(NamedTuple):
         *("request", "protocol_state", "sasl_username", "policy_context"),
         *("client_address", "client_name", "sender", "recipient", "instance", "helo_name"),
     )
-    """Of the attributes that the server uses."""
+    """These are the names of the attributes that the server uses."""
     most_bytes: int = POLICY_LINE_BYTES
     most_lines: int = POLICY_ATTRIBUTES
     mail_type: type[Mail] = Mail
@@ -184,7 +187,7 @@ def response(action: str) -> bytes:
 
 
 def to_mail(attributes: Attributes) -> Mail | None:
-    """The mail to be checked. None unless the request is about a recipient (RCPT TO) of incoming mail."""
+    """Return the mail to be checked, or None unless the request is about a recipient (RCPT TO) of incoming mail."""
     get = attributes.get
     if get("request") != ACCESS_POLICY or get("protocol_state") != RCPT or is_outgoing(attributes):
         return None
@@ -205,14 +208,14 @@ def is_outgoing(attributes: Attributes) -> bool:
 
 
 def to_action(verdict: Verdict) -> str:
-    """Postfix's action for a verdict."""
+    """Return Postfix's action for a verdict."""
     if verdict.action == PASS:
         return f"PREPEND {verdict.header}" if verdict.header else NO_OPINION
     return f"DEFER_IF_PERMIT {'4.3.0' if verdict.degraded else '4.2.0'} {verdict.text}"
 
 
 def unavailable_action(on_unavailable: Unavailable) -> str:
-    """Postfix's action without a verdict, by the setting `on_unavailable`."""
+    """Return Postfix's action without a verdict, by the setting `on_unavailable`."""
     if on_unavailable != DEFER:
         return NO_OPINION
     return "DEFER_IF_PERMIT 4.3.0 Greylisting is temporarily unavailable, please try again later"

@@ -100,7 +100,7 @@ class _Batch:
 
 
 class PolicyServer:
-    """Listens at `inet:HOST:PORT` or `unix:/PATH`. Thread: `start` and `close` from any, once each."""
+    """Listens at `inet:HOST:PORT` or `unix:/PATH`. Any thread may call `start` and `close`, once each."""
 
     def __init__(
         self,
@@ -183,7 +183,7 @@ class PolicyServer:
         return self._listen
 
     def postfix_line(self) -> str:
-        """The restriction for Postfix's main.cf."""
+        """Return the restriction for Postfix's main.cf."""
         return self._postfix_line(self.address, self._deadline, self._greylist.known_settings.on_unavailable)
 
     def stats(self) -> dict[str, int]:
@@ -194,20 +194,23 @@ class PolicyServer:
         return {**self._counts, "connections": len(self._connections)}
 
     def warnings(self) -> list[str]:
-        """Advice to the operator while the mail server asks only where nothing is decided."""
+        """Return advice to the operator while the mail server asks only where nothing is decided."""
         if self._has_seen_rcpt or not self._other_state:
             return []
         return [NOT_AT_RCPT.format(state=self._other_state)]
 
     def close(self) -> None:
-        """Stop listening, answer current requests, disconnect all clients. Idempotent; does nothing in a fork."""
+        """Stop listening, answer the current requests, and disconnect all clients.
+
+        A second call does nothing, and neither does a call in a forked process.
+        """
         if self._thread is not None and self._thread.is_alive():
             self._is_closing = True
             self._poller.wake()
             self._thread.join()
 
     def _post(self, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
-        """The callback of a batch. Any thread."""
+        """Pass the answers of a batch to the server's thread. Any thread may call this."""
         self._answers.append((batch, places, answers))
         if self._is_asleep:
             self._is_asleep = False
@@ -262,7 +265,7 @@ class PolicyServer:
             self._answer(now, batch, list(batch.waiting), [None] * len(batch.waiting))
 
     def _on_request(self, connection: PolicyConnection, request: Request) -> str | None:
-        """The action; None for a mail, which joins the next batch."""
+        """Return the action, or None for a mail, which joins the next batch."""
         if isinstance(request, Mail):
             self._checks[connection] = request
             if time.monotonic() - connection.arrived_at >= QUEUED_SECONDS:
@@ -384,7 +387,7 @@ class PolicyServer:
             self._job.note_success()
 
     def _without_verdict(self, error: RaftclusterError | None) -> tuple[Verdict, str]:
-        """The server's own verdict and its action: for an error, or because the deadline is over."""
+        """Return the server's own verdict and its action: for an error, or because the deadline is over."""
         is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
         chosen: Action = PASS if is_invalid else self._greylist.known_settings.without_cluster()
         if is_invalid:  # an invalid request stays invalid: deferring the mail would block it for ever
@@ -423,7 +426,7 @@ class PolicyServer:
 
 
 def parse_listen(listen: str) -> tuple[str, int | None]:
-    """(host, port) of `inet:HOST:PORT`, (path, None) of `unix:/PATH`. Raises `Rejected`."""
+    """Return (host, port) of `inet:HOST:PORT`, (path, None) of `unix:/PATH`. Raises `Rejected`."""
     kind, _, rest = listen.partition(":")
     if kind == "unix" and rest.startswith("/"):
         return rest, None

@@ -80,7 +80,7 @@ class ReleaseNote(NamedTuple):
 
 
 class AloneReleases(Background):
-    """Keeps the notes, and reports them on a thread that starts with the first one. Thread: any."""
+    """Keeps the notes, and reports them on a thread that starts with the first one. Any thread may use it."""
 
     def __init__(self, host: Host, local: LocalStore, enable_feature: Callable[[str], None]) -> None:
         super().__init__("quarantine-alone", close_seconds=5.0)

@@ -203,7 +203,7 @@ def _parameters(
 
 
 def _check_reply(wanted: int, code: int, text: bytes) -> str:
-    """The reply as text. Raises `DeliveryFailed` unless its first digit is the wanted one (RFC 5321, 4.2)."""
+    """Return the reply as text. Raises `DeliveryFailed` unless its first digit is the wanted one (RFC 5321, 4.2)."""
     reply = f"{code} {text.decode('utf-8', 'backslashreplace')}"
     if code // 100 != wanted // 100:
         kind = DeliveryDeferred if code // 100 == 4 else DeliveryFailed

@@ -1,10 +1,12 @@
-"""The envelope of an SMTP transaction: sender, recipients and their DSN parameters. Pure.
+"""The envelope of an SMTP transaction: sender, recipients and their DSN parameters.
 
 Addresses are kept verbatim, as the bytes between the angle brackets, and are sent in the same way when the message is
 released. A character that cannot occur there, such as a line feed or closing bracket, is rejected here.
 
 RFC 5321 (4.1.2 addresses, 4.5.3.1 sizes), RFC 3461 (RET, ENVID, NOTIFY, ORCPT), RFC 6531 (SMTPUTF8), RFC 6533 (ORCPT in
 UTF-8).
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -104,13 +106,13 @@ class Envelope:
         return self.smtputf8 or not all(map(bytes.isascii, (self.sender, *(each.address for each in self._recipients))))
 
     def values(self) -> list[Value]:
-        """The fields as plain values."""
+        """Return the fields as plain values."""
         recipients = [list(each) for each in self._recipients]
         return [self.sender, self.ret, self.envid, self.smtputf8, recipients]
 
     @classmethod
     def of(cls, values: Value) -> Self:
-        """The envelope with these `values`. Raises `Rejected` when they are malformed."""
+        """Return the envelope with these `values`. Raises `Rejected` when they are malformed."""
         match values:
             case [bytes(sender), str(ret), str(envid), bool(smtputf8), list(recipients)]:
                 made = cls(sender, ret=ret, envid=envid, smtputf8=smtputf8)
@@ -126,7 +128,7 @@ class Envelope:
 
 
 def _path(what: str, address: str | bytes, *, empty: bool = False) -> bytes:
-    """An address as the bytes between the brackets of MAIL or RCPT."""
+    """Return an address as the bytes between the brackets of MAIL or RCPT."""
     try:
         verbatim = address.encode("utf-8", "surrogateescape") if isinstance(address, str) else address
     except UnicodeEncodeError:

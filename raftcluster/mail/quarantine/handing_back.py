@@ -105,7 +105,7 @@ class HandingBack(Background):
         )
 
     def serve(self, stream: Stream) -> None:
-        """Answer a member's request. Thread: the stream's."""
+        """Answer a member's request. This runs on the thread of the stream."""
         match stream.receive():
             case ["outline"]:
                 stream.send(self._own_outline())

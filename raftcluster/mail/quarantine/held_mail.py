@@ -62,7 +62,7 @@ _CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]"
 
 
 class HeldMail:
-    """Attaches a store and a delivery to `quarantine`, and owns the receiver and the copies. Thread: any."""
+    """Attaches a store and a delivery to `quarantine`, and owns the receiver and the copies. Any thread may use it."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class HeldMail:
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
 
     def close(self) -> None:
-        """Stop receiving. Idempotent."""
+        """Stop receiving. A second call does nothing."""
         self.receiver.close()
 
     def hand_over(self) -> None:
@@ -144,7 +144,7 @@ class HeldMail:
         return ident
 
     def status(self) -> OptionalStatus:
-        """This part of the node's status. Never waits."""
+        """This part of the node's status. This never waits."""
         tally = self.copies.tally()
         return {
             "quarantine": {
@@ -160,14 +160,17 @@ class HeldMail:
         }
 
     def unready_reason(self) -> str | None:
-        """Return why this host is not ready, or None if it has the held messages. The text is public. Never waits."""
+        """Return why this host is not ready, or None if it has the held messages.
+
+        The text is public. This never waits.
+        """
         tally = self.copies.tally()
         if tally.to_fetch.number:
             return f"held messages left to fetch: {tally.to_fetch.number}"
         return None if tally.is_complete else "the held messages are not counted yet"
 
     def troubles(self) -> dict[str, str]:
-        """The alarms: code -> text."""
+        """Return the texts of the present alarms, by their codes."""
         full = self.room.refusal() or self.copies.trouble or self.room.alarm()
         alarms = {"quarantine-full": full, "quarantine-loop": self._loop, "quarantine-copies": self._copies_alarm()}
         return {code: text for code, text in alarms.items() if text}

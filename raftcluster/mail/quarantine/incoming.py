@@ -75,7 +75,7 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 
 
 class Intake:
-    """The messages that are being read or stored. Thread: the receiver's."""
+    """The messages that are being read or stored. Only the receiver's thread may use it."""
 
     def __init__(self, folder: Path, job: Job) -> None:
         """Large messages wait on the disk of `folder`. A failure of that disk counts as a failure of `job`."""
@@ -161,7 +161,7 @@ class IncomingMessage:
             self.drop()
 
     def drop(self) -> None:
-        """Give up the buffer. Idempotent."""
+        """Give up the buffer. A second call does nothing."""
         with suppress(OSError):
             self._buffer.close()
 

@@ -1,4 +1,4 @@
-"""The quarantine's tables: captured messages, and the release to each of their recipients. Pure.
+"""The quarantine's tables: captured messages, and the release to each of their recipients.
 
 Tables
     messages  id -> [envelope, digest, size, reference, reason, lifetime, node, seal]: never changes
@@ -31,6 +31,8 @@ no other node can claim, and if both have delivered, `deliveries` is 2. A messag
 A full quarantine refuses, unless the settings have the oldest messages give way. A message with the default lifetime is
 held for the retention of the settings. When that changes, the ticks give each such message its new expiry, oldest
 first.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
@@ -170,7 +172,7 @@ class Content(NamedTuple):
 
     id: bytes
     envelope: list[Value]
-    """`Envelope.values()`."""
+    """This is the result of `Envelope.values()`."""
     digest: bytes
     """SHA-256 of the message."""
     size: int
@@ -185,15 +187,15 @@ class Content(NamedTuple):
     """The name of the capturing node."""
 
     def seal(self, key: bytes) -> bytes:
-        """HMAC-SHA-256 of all fields (RFC 2104)."""
+        """Return the HMAC-SHA-256 of all fields (RFC 2104)."""
         return hmac.digest(key, codec.pack([_CONTEXT, *self]), "sha256")
 
     def is_sealed(self, seal: bytes, keys: Sequence[bytes]) -> bool:
-        """True when `seal` was made of these fields with one of `keys`."""
+        """Return True when `seal` was made of these fields with one of `keys`."""
         return any(hmac.compare_digest(self.seal(key), seal) for key in keys)
 
     def check(self) -> Envelope:
-        """The envelope. Raises `Rejected` when a field is invalid."""
+        """Check the fields, and return the envelope. Raises `Rejected` when a field is invalid."""
         check_bytes("id", self.id, ID_BYTES)
         check_bytes("digest", self.digest, DIGEST_BYTES)
         if type(self.size) is not int or not 0 <= self.size <= limits.QUARANTINE_MESSAGE_BYTES:
@@ -287,7 +289,7 @@ class QuarantineAct(NamedTuple):
 
 
 class QuarantineMachine(GatedMachine):
-    """A `raftcluster.machine.StateMachine`."""
+    """Applies the commands of the quarantine. It is a `raftcluster.machine.StateMachine`."""
 
     name = NAME
     schema = 2
@@ -408,7 +410,7 @@ def check_claim(milliseconds: Value) -> None:
 
 
 def read_message(tables: ReadTables, time: int, ident: Value) -> HeldMessage:
-    """The message with this id. Raises `UnknownMessage`."""
+    """Return the message with this id. Raises `UnknownMessage`."""
     check_bytes("id", ident, ID_BYTES)
     row = tables.get(STATES, ident)
     if row is not None and time < (message := _message(tables, ident, row)).expires:
@@ -421,7 +423,7 @@ def read_message(tables: ReadTables, time: int, ident: Value) -> HeldMessage:
 
 
 def read_release(tables: ReadTables, message: HeldMessage, number: Value) -> Release:
-    """The release to the recipient with this number. Raises `NoSuchRecipient`."""
+    """Return the release to the recipient with this number. Raises `NoSuchRecipient`."""
     ident, most = message.content.id, len(message.content.envelope[-1])
     if type(number) is not int or not 1 <= number <= most:
         raise NoSuchRecipient(
@@ -434,7 +436,7 @@ def read_release(tables: ReadTables, message: HeldMessage, number: Value) -> Rel
 
 
 def read_releases(tables: ReadTables, message: HeldMessage) -> list[Release]:
-    """The releases to all recipients, in their order."""
+    """Return the releases to all recipients, in their order."""
     changed = {key[ID_BYTES:]: codec.unpack(row) for key, row in _release_rows(tables, message.content.id)}
     numbers = range(1, len(message.content.envelope[-1]) + 1)
     return [Release(number, *changed.get(_RECIPIENT.pack(number), ())) for number in numbers]
@@ -459,7 +461,7 @@ def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int
 
 
 def read_acts(tables: ReadTables, after: int, limit: int) -> list[QuarantineAct]:
-    """Up to `limit` acts after the number `after`, in order."""
+    """Return up to `limit` acts after the number `after`, in order."""
     return [QuarantineAct(*fields) for fields in trail.read(tables, after, limit)]
 
 
@@ -482,18 +484,18 @@ def check_claimable(message: HeldMessage, release: Release, time: int) -> None:
 
 
 def read_usage(tables: ReadTables) -> tuple[int, int]:
-    """The number of messages, and the bytes of their envelopes and fields."""
+    """Return the number of messages, and the bytes of their envelopes and fields."""
     return read_number(tables, _COUNT), read_number(tables, _BYTES)
 
 
 def read_evictable(tables: ReadTables, time: int) -> list[HeldMessage]:
-    """The oldest messages, one batch of them, without those that are being released."""
+    """Return the oldest messages, one batch of them, without those that are being released."""
     rows = tables.scan(STATES, limit=BATCH_MESSAGES)
     return [_message(tables, ident, row) for ident, row in rows if _claimed_until(tables, ident) <= time]
 
 
 def _claimed_until(tables: ReadTables, ident: bytes) -> int:
-    """The end of the last claim on a message that has no outcome yet; 0 without one."""
+    """Return the end of the last claim on a message that has no outcome yet, or 0 without one."""
     releases = (Release(0, *codec.unpack(row)) for _, row in _release_rows(tables, ident))
     return max((each.until for each in releases if each.state == "claimed"), default=0)
 
@@ -530,7 +532,10 @@ def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[V
 
 
 def _lifetime(content: Content, settings: QuarantineSettings) -> int:
-    """The milliseconds for which a message is held. A lifetime that a program has chosen goes before the settings."""
+    """Return the milliseconds for which a message is held.
+
+    A lifetime that a program has chosen goes before the settings.
+    """
     return settings.retention * 1000 if content.lifetime == DEFAULT_RETENTION * 1000 else content.lifetime
 
 

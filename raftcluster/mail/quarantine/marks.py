@@ -1,10 +1,12 @@
-"""The marks by which filters call a message spam, and their renaming when the message is released. Pure.
+"""The marks by which filters call a message spam, and their renaming when the message is released.
 
 Sieve rules and mail clients file a marked message in Junk. So `X-Spam: Yes` is released as `X-Released-Spam: Yes`,
 which no such rule matches, and which still tells what the filter thought. No other byte of the message changes.
 
 A field that a DKIM or ARC signature covers keeps its name, because the signature would break. A signature that lists a
 name several times covers this many fields of that name, counted from the end of the header (RFC 6376, 5.4.2).
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

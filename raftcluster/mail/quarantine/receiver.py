@@ -78,7 +78,10 @@ class LmtpReceiver:
         self._thread.start()
 
     def close(self) -> None:
-        """Close all connections, and wait for the captures that have begun. Idempotent. Thread: any."""
+        """Close all connections, and wait for the captures that have begun.
+
+        A second call does nothing. Any thread may call this.
+        """
         with self._closing:
             if not self._loop.is_closed():
                 self._loop.call_soon_threadsafe(self._stop.set)
@@ -235,7 +238,7 @@ class _Connection(LMTP):
 
 
 class _Handler:
-    """aiosmtpd's hooks."""
+    """Has the hooks that aiosmtpd calls."""
 
     def __init__(self, deferrals: QuietLog, job: Job) -> None:
         self._job = job
@@ -257,7 +260,7 @@ class _Handler:
 
 
 def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> str:
-    """A parameter of DSN; empty if it is malformed, which is no reason to bounce a message."""
+    """Return a parameter of DSN. The result is empty if it is malformed, which is no reason to bounce a message."""
     with suppress(Rejected):
         check(**{name: (value := given.get(name.upper(), ""))})
         return value

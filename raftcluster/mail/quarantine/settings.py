@@ -1,6 +1,8 @@
-"""The quarantine's settings, which hold for the whole cluster. Pure.
+"""The quarantine's settings, which hold for the whole cluster.
 
 They are the row "settings" of the table `state`, which has those that were set. Without it, the defaults hold.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ KEY_REFUSAL_RETENTION: Final = 60.0
 
 
 class Admission:
-    """Lets hosts into the cluster. Thread: any number of stream threads."""
+    """Lets hosts into the cluster. The threads of several streams may use it at once."""
 
     def __init__(
         self,

@@ -87,7 +87,7 @@ BY_FILE: Final = "files"
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """Result of joining."""
+    """Holds the result of joining a cluster."""
 
     node_id: str
     cluster_id: str
@@ -367,7 +367,7 @@ class JoinRequestFile:
     machines: Mapping[str, int]
     features: list[str]
     request: bytes
-    """Certificate request (PEM)."""
+    """This is the certificate request, as PEM."""
 
     def joiner(self, token_id: str) -> list[Value]:
         """Return the argument of the command `begin`."""

@@ -65,7 +65,10 @@ class ReadmissionClient:
         self._hello = hello
         self._is_stopping = is_stopping
         self.other_chains: frozenset[str] = frozenset()
-        """When they were last asked, the peers with these ids had an earlier chain, or a forked one. Thread: any."""
+        """When they were last asked, the peers with these ids had an earlier chain, or a forked one.
+
+        Any thread may read it.
+        """
 
     def attempt(self, peers: Iterable[Peer], presented: int, *, is_leaving: bool = False) -> StoredTrust | None:
         """Ask the peers in turn. Returns the new trust, already stored, or None when this node has missed nothing.

@@ -1,7 +1,9 @@
-"""The keys under which other greylisters store a mail. Pure functions.
+"""The keys under which other greylisters store a mail.
 
 A hash cannot be turned back into a triplet, but the same hash can be made of each mail that arrives. The forms are
 those of postgrey 1.37, sqlgrey 1.8 and rspamd 3.4.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Entries of the greylist's lists, and their patterns. Pure functions.
+"""Entries of the greylist's lists, and their patterns.
 
 =================  ============================  ==================================================================
 kind               pattern                       matches
@@ -22,6 +22,8 @@ domain has opted out or the setting `recipients` requires an opt-in.
 Opt-in and opt-out come first: the most specific entry about the recipient decides. Then the most specific entry about
 each of client, client name, sender and recipient counts; among these greylist goes before allow. The whole address or
 name is the most specific, then ``user@``, then an expression, then a long domain before a short one.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

@@ -158,11 +158,11 @@ class LocalTable(Generic[R]):
 
     @property
     def may_have_rows(self) -> bool:
-        """False if the table is certainly empty. Reads nothing."""
+        """False if the table is certainly empty. This reads nothing."""
         return self._keys is None or bool(self._keys)
 
     def may_have(self, key: bytes) -> bool:
-        """Return False if there is certainly no such row. Reads nothing."""
+        """Return False if there is certainly no such row. This reads nothing."""
         return self._keys is None or key in self._keys
 
     def find(self, key: bytes) -> R | None:

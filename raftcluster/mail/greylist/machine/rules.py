@@ -1,4 +1,4 @@
-"""The greylist's rules: the normal form of triplets, and the decision. Pure functions.
+"""The greylist's rules: the normal form of triplets, and the decision.
 
 Parts of an envelope that a sender varies from message to message are removed, so that its retries find the same
 triplet:
@@ -22,6 +22,8 @@ In a recipient nothing but case changes. Normalising twice changes nothing.
 
 Every address has a normal form, because a client that could send one without would choose not to be greylisted. A
 control character is written as `\\x01`, and a hash stands for the middle of an address that is too long.
+
+This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations

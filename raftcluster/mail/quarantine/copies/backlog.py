@@ -47,7 +47,7 @@ class _Young(NamedTuple):
 
 
 class Backlog:
-    """The messages that have a record and no file on this host. Thread: one changes it, and any may call `tally`."""
+    """The messages that have a record and no file on this host. One thread changes it, and any may call `tally`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

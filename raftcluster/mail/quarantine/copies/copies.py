@@ -161,7 +161,7 @@ class Copies(Background):
         return bool(self._captured)
 
     def close(self) -> None:
-        """End the transfers and the thread. Idempotent."""
+        """End the transfers and the thread. A second call does nothing."""
         self._closed.set()
         for stream in self._streams.copy():
             stream.abort()
@@ -226,11 +226,11 @@ class Copies(Background):
         return "unchecked" if ident in self._store else "absent"
 
     def damaged(self) -> Count:
-        """Return the messages whose file was found damaged and could not be replaced. Never waits."""
+        """Return the messages whose file was found damaged and could not be replaced. This never waits."""
         return count(self._damaged)
 
     def serve(self, stream: Stream) -> None:
-        """Answer a member's request. Thread: the stream's."""
+        """Answer a member's request. This runs on the thread of the stream."""
         request = stream.receive()
         if not isinstance(request, list):
             return
@@ -250,7 +250,7 @@ class Copies(Background):
             stream.send(b"")
 
     def tally(self) -> Tally:
-        """Return the messages that should be on this host by now and are not. Never waits."""
+        """Return the messages that should be on this host by now and are not. This never waits."""
         has_new_link = self._has_new_link(self.processes())
         tally = self._backlog.tally()
         if has_new_link:  # That member may be ready before the next round has asked it.
@@ -546,7 +546,7 @@ class Copies(Background):
     def _download(
         self, peer: str, contents: Sequence[Content], on_failure: Callable[[RaftclusterError], None]
     ) -> Iterator[tuple[str, bytes]]:
-        """Id and bytes of those messages of which the member has an intact copy."""
+        """Yield the id and the bytes of each message of which the member has an intact copy."""
         try:
             with self._request(peer, [[each.reference, each.size] for each in contents]) as stream:
                 for content in contents:
@@ -600,7 +600,7 @@ def ask_for_presence(links: MemberLinks, peer: str, contents: Sequence[Content])
 
 
 def _read_messages(ids: Iterable[str], tables: ReadTables, now: int) -> list[HeldMessage]:
-    """The records with these ids, without those of an embedding program, which keeps its messages itself."""
+    """Return the records with these ids, without those of an embedding program, which keeps its messages itself."""
     found = []
     for ident in ids:
         with suppress(UnknownMessage):

@@ -83,7 +83,7 @@ class FormerMail(Background):
         self._started_at = int(time.time() * 1000)
 
     def troubles(self) -> dict[str, str]:
-        """Return the alarms by their codes. Never waits."""
+        """Return the alarms by their codes. This never waits."""
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
             "it cannot be released, and this host cannot rule out that Postfix has sent some of it again or still will "

@@ -40,7 +40,10 @@ _MESSAGES_PER_PAUSE: Final = 5_000
 
 
 class OnlyCopies(Background):
-    """Finds the messages of which no other member is known to have a copy. Thread: its own; any may call `count`."""
+    """Finds the messages of which no other member is known to have a copy.
+
+    It has a thread of its own, and any thread may call `count`.
+    """
 
     def __init__(self, node_id: str, members: ReadMembers, store: MessageStore, copies: Copies) -> None:
         super().__init__(
@@ -68,7 +71,7 @@ class OnlyCopies(Background):
         copies.watch(self._unasked.add, self._forget)
 
     def count(self) -> Count:
-        """Return the messages that have been without a copy for too long. Never waits."""
+        """Return the messages that have been without a copy for too long. This never waits."""
         return count(self._alone) if self._has_others else Count()
 
     def hand_over(self) -> None:
@@ -84,12 +87,12 @@ class OnlyCopies(Background):
             log.warning("this host stops with held messages that no other host is known to have; they stay on its disk")
 
     def close(self) -> None:
-        """End the thread, and the wait of `hand_over`. Idempotent."""
+        """End the thread, and the wait of `hand_over`. A second call does nothing."""
         self._handed_over.set()
         super().close()
 
     def _forget(self, ids: Sequence[str]) -> None:
-        """Forget messages whose record has gone. Thread: that of the copies."""
+        """Forget messages whose record has gone. This runs on the thread that copies messages."""
         for group in (self._unasked, self._alone, *self._held_by.copy().values()):
             group.remove(ids)
 

@@ -47,7 +47,7 @@ class _Glance(NamedTuple):
 
 
 class RecordIds:
-    """Follows this node's tables. Thread: one calls `follow` and `compare_all`, and any may use the rest."""
+    """Follows this node's tables. One thread calls `follow` and `compare_all`, and any may use the rest."""
 
     def __init__(self, host: Host, on_change: OnChange, rest: Callable[[], None]) -> None:
         """`rest` is called between two reads, and raises to end the work."""
@@ -63,7 +63,7 @@ class RecordIds:
         self._comparison_seconds = 0.0
 
     def note_change(self) -> None:
-        """Note that the tables have changed. Never waits."""
+        """Note that the tables have changed. This never waits."""
         self._has_changed = True
 
     def follow(self) -> None:

@@ -38,7 +38,7 @@ _NO_MESSAGE: Final = b"\xff" * ID_BYTES
 
 
 class Sweeper:
-    """Deletes files from the `store`. Thread: one calls the methods, but any may call `capturing`."""
+    """Deletes files from the `store`. One thread calls the methods, but any may call `capturing`."""
 
     def __init__(self, host: Host, store: MessageStore, rest: Callable[[], None]) -> None:
         """`rest` is called between two reads, and raises to end the work."""

@@ -1,4 +1,4 @@
-"""Finding held messages.
+"""Finds held messages.
 
 Begin with `search`. It takes records and headers from `reading`, and asks `matching` whether they fit. With
 `serve --quarantine`, the `index` in its `index_file` makes that quick. `selection` has the stricter rules by which

@@ -88,7 +88,7 @@ class SearchPage(NamedTuple):
 
 
 class Search:
-    """One call of `Quarantine.search`. Thread: any but the tick thread."""
+    """One call of `Quarantine.search`. Any thread but the tick thread may use it."""
 
     def __init__(self, host: Host, open_message: OpenMessage | None, index: SearchIndex | None, terms: Terms) -> None:
         self._host = host
