@@ -19,7 +19,7 @@ from matplotlib.figure import Figure
 from raftcluster.internal import limits
 from tests.rollover.load import Load
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, Served, retried
+from tests.support.served import SECONDS, Served, ServedCluster, retried
 
 CHECKS_A_SECOND: Final = 500.0
 STEP_SECONDS: Final = 5.0
@@ -30,7 +30,7 @@ def run(directory: Path, file: Path) -> None:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
     marks: list[tuple[float, str]] = []
-    with Cluster(directory, 4) as cluster:
+    with ServedCluster(directory, 4) as cluster:
         for _ in range(2):
             cluster.grow()
         eventually(cluster.settled, SECONDS, "quiet")
@@ -57,7 +57,7 @@ def run(directory: Path, file: Path) -> None:
     print(f"The plot is {file}.")
 
 
-def _happen(cluster: Cluster, first: Served, third: Served, mark: Any) -> None:
+def _happen(cluster: ServedCluster, first: Served, third: Served, mark: Any) -> None:
     _pass()
     retried(lambda: first.client.transfer(first.name), "leadership")
     mark("a node stands still")

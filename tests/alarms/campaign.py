@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from raftcluster import NodeHealth, read_events
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
-from tests.support.served import SECONDS, Cluster, Served, program
+from tests.support.served import SECONDS, Served, ServedCluster, program
 
 CONNECTIONS = 10
 """To each node, so that slow answers do not end the load."""
@@ -26,7 +26,7 @@ def running(folder, volume, rate):
     """A campaign with at most `rate` checks a second. `volume(path)` makes a node's file system."""
     with ExitStack() as stack:
         volumes = {name: stack.enter_context(closing(volume(folder / name))) for name in ("mx1", "mx2", "mx3")}
-        cluster = stack.enter_context(Cluster(folder, 3, Announcing))
+        cluster = stack.enter_context(ServedCluster(folder, 3, Announcing))
         cluster.grow()
         cluster.grow()
         eventually(cluster.settled, SECONDS, "one generation")

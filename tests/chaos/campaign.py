@@ -12,7 +12,7 @@ from random import Random
 from typing import NamedTuple
 
 from tests.chaos.analysis import Final, History, Verdict, judge, told
-from tests.chaos.cluster import RULES, SETTLE_SECONDS, Cluster
+from tests.chaos.cluster import RULES, SETTLE_SECONDS, ChaosCluster
 from tests.chaos.faults import KINDS, Kind
 from tests.checkers.gaps import Loss
 from tests.checkers.tables import Digest
@@ -64,7 +64,7 @@ def schedule(kinds: tuple[Kind, ...], seed: int) -> list[Kind]:
     return order
 
 
-def run(cluster: Cluster, plan: Plan, faults: Counter[str]) -> None:
+def run(cluster: ChaosCluster, plan: Plan, faults: Counter[str]) -> None:
     """Faults for about as long as planned, and until every kind was there once; then some quiet."""
     faults.update(dict.fromkeys((kind.name for kind in plan.kinds), 0))
     clock = threading.Event()
@@ -92,7 +92,7 @@ def run(cluster: Cluster, plan: Plan, faults: Counter[str]) -> None:
     clock.wait(QUIET_SECONDS)
 
 
-def finish(cluster: Cluster) -> Final:
+def finish(cluster: ChaosCluster) -> Final:
     """Heal, stop the load, wait until all agree, and read everything."""
     cluster.network.rules({})
     for node in cluster.nodes:
@@ -143,7 +143,7 @@ def campaign(directory: Path, plan: Plan) -> bool:
     began = time.monotonic()
     problems: list[str] = []
     try:
-        with Cluster(plan.size, directory, plan.seed) as cluster:
+        with ChaosCluster(plan.size, directory, plan.seed) as cluster:
             losses = cluster.losses
             violations = cluster.violations
             print(f"chaos: {plan.size} nodes run after {time.monotonic() - began:.1f} s", flush=True)

@@ -34,7 +34,7 @@ RULES = Rules(delay=4)
 SETTINGS = {"delay": RULES.delay, "window": 6 * 3600, "life": 7 * 24 * 3600}
 
 
-class Cluster:
+class ChaosCluster:
     """A cluster of `size` members, with a spare host and a host for copies of a member.
 
     Use it as a context manager: entering starts everything, and leaving ends everything. It needs root.
@@ -80,7 +80,7 @@ class Cluster:
             return Volume(root)
         return FaultyVolume(root, self.seed + number, SMALL_MIB if number == 2 else None)
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> ChaosCluster:
         with ExitStack() as starting:
             starting.enter_context(self.network)
             for number in self.network.numbers:

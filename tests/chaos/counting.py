@@ -17,7 +17,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from tests.chaos.analysis import History
-from tests.chaos.cluster import SETTLE_SECONDS, Cluster
+from tests.chaos.cluster import SETTLE_SECONDS, ChaosCluster
 from tests.chaos.failover import Kill, led
 from tests.chaos.nodes import NodeProcess, Refused, Silent
 from tests.support.helpers import eventually
@@ -56,7 +56,7 @@ class Counted(threading.Thread):
     No other thread asks that node. The threads of all nodes share `answers`.
     """
 
-    def __init__(self, cluster: Cluster, node: NodeProcess, answers: dict[Event, str]) -> None:
+    def __init__(self, cluster: ChaosCluster, node: NodeProcess, answers: dict[Event, str]) -> None:
         super().__init__(name=f"events of {node.name}", daemon=True)
         self.node, self._cluster = node, cluster
         self._random = Random(f"events {cluster.seed} {node.number}")
@@ -120,7 +120,7 @@ class Counted(threading.Thread):
         self.node.open()
 
 
-def kill_leaders(cluster: Cluster, directory: Path, counted: list[Counted], wanted: int) -> int:
+def kill_leaders(cluster: ChaosCluster, directory: Path, counted: list[Counted], wanted: int) -> int:
     """Until so many nodes were killed while they led; how many were killed in all."""
     kills = tries = 0
     while kills < wanted:
@@ -148,7 +148,7 @@ def kill_leaders(cluster: Cluster, directory: Path, counted: list[Counted], want
     return tries
 
 
-def compare(cluster: Cluster, answers: dict[Event, str]) -> list[str]:
+def compare(cluster: ChaosCluster, answers: dict[Event, str]) -> list[str]:
     """What the counters say that the events do not."""
     node = cluster.nodes[0]
 
@@ -179,7 +179,7 @@ def counting(directory: Path, seed: int, size: int, wanted: int) -> bool:
     tries = asked = 0
     began = time.monotonic()
     try:
-        with Cluster(size, directory, seed, faulty_disks=False, load=False, settings=SETTINGS) as cluster:
+        with ChaosCluster(size, directory, seed, faulty_disks=False, load=False, settings=SETTINGS) as cluster:
             counted = [Counted(cluster, node, answers) for node in cluster.nodes]
             for each in counted:
                 each.start()

@@ -13,7 +13,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from tests.chaos.cluster import Cluster
+from tests.chaos.cluster import ChaosCluster
 from tests.chaos.network import Line, Network
 from tests.chaos.nodes import NodeProcess
 from tests.e2e.providers import Providers, all_apart, one_far
@@ -31,7 +31,7 @@ LAYOUTS = {
 }
 
 
-class FarFounderCluster(Cluster):
+class FarFounderCluster(ChaosCluster):
     """Has its delays from the first packet on, because the kernel remembers a short round trip for minutes."""
 
     def _start(self) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from raftcluster.errors import RaftclusterError
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, Served, retried
+from tests.support.served import SECONDS, Served, ServedCluster, retried
 
 SERVE = (
     "import os, raftcluster.internal.failpoints as points, raftcluster.cli.main as cli; "
@@ -40,7 +40,7 @@ class Dated(Served):
 
 @contextmanager
 def switched_off(folder: Path, size: int, end: Callable[[Served], object] = Served.kill) -> Iterator[list[Served]]:
-    with Cluster(folder, size, Dated) as cluster:
+    with ServedCluster(folder, size, Dated) as cluster:
         for _ in range(size - 1):
             cluster.grow()
         cluster.nodes[0].client.config.set("kept", 7)

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from raftcluster.internal import limits
 from tests.chaos.analysis import History, Operation, judge, told
 from tests.chaos.campaign import finish
-from tests.chaos.cluster import RULES, Cluster
+from tests.chaos.cluster import RULES, ChaosCluster
 from tests.checkers.gaps import Loss
 
 TARGET_SECONDS = 0.8
@@ -95,7 +95,7 @@ def figures(history: History, kills: Sequence[Kill]) -> Figures:
     return Figures([gap(kill) for kill in kills], slowest, len(patient), sum(not o.decided for o in patient))
 
 
-def kill_leaders(cluster: Cluster, directory: Path, wanted: int) -> list[Kill]:
+def kill_leaders(cluster: ChaosCluster, directory: Path, wanted: int) -> list[Kill]:
     """Until so many nodes were killed while they led."""
     kills: list[Kill] = []
     clock = threading.Event()
@@ -118,7 +118,7 @@ def kill_leaders(cluster: Cluster, directory: Path, wanted: int) -> list[Kill]:
 def failover(directory: Path, seed: int, size: int, wanted: int) -> bool:
     """Kill the leader so often; True when nobody was answered wrongly and the median gap is within the target."""
     try:
-        with Cluster(size, directory, seed, faulty_disks=False) as cluster:
+        with ChaosCluster(size, directory, seed, faulty_disks=False) as cluster:
             kills = kill_leaders(cluster, directory, wanted)
             final = finish(cluster)
     except (AssertionError, OSError):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from raftcluster import OutcomeUnknown, Unavailable
-from tests.chaos.cluster import START_SECONDS, Cluster
+from tests.chaos.cluster import START_SECONDS, ChaosCluster
 from tests.chaos.nodes import PORT, NodeProcess, Refused
 from tests.chaos.volumes import FaultyVolume
 from tests.support.helpers import eventually
@@ -24,7 +24,7 @@ AHEAD_DAYS = 100
 STEP_DOWN_SECONDS = 60.0
 SLOW_SECONDS = (0.05, 0.2, 0.5)
 
-Fault = Callable[[Cluster], Iterator[None]]
+Fault = Callable[[ChaosCluster], Iterator[None]]
 Links = dict[tuple[int, int], dict[str, Any]]
 
 
@@ -39,7 +39,7 @@ class Kind(NamedTuple):
     """The same every `LONG_EVERY`th time in a long run."""
 
 
-def kill(cluster: Cluster) -> Iterator[None]:
+def kill(cluster: ChaosCluster) -> Iterator[None]:
     node = cluster.target()
     cluster.losing(node, "SIGKILL")
     node.kill()
@@ -47,7 +47,7 @@ def kill(cluster: Cluster) -> Iterator[None]:
     node.start(cluster.seed)
 
 
-def pause(cluster: Cluster) -> Iterator[None]:
+def pause(cluster: ChaosCluster) -> Iterator[None]:
     node = cluster.target()
     cluster.losing(node, "SIGSTOP")
     node.pause()
@@ -55,7 +55,7 @@ def pause(cluster: Cluster) -> Iterator[None]:
     node.resume()
 
 
-def plug(cluster: Cluster) -> Iterator[None]:
+def plug(cluster: ChaosCluster) -> Iterator[None]:
     """Power off: its processes end at once, its device is gone, and what was not synced is lost."""
     node = cluster.target()
     cluster.losing(node, "pulled plug")
@@ -64,7 +64,7 @@ def plug(cluster: Cluster) -> Iterator[None]:
     _power_on(cluster, [node])
 
 
-def power_cut(cluster: Cluster) -> Iterator[None]:
+def power_cut(cluster: ChaosCluster) -> Iterator[None]:
     """All lose their power at once: what was acknowledged must be on disks. These are slow, so that much is not yet."""
     volumes = [node.volume for node in cluster.nodes if isinstance(node.volume, FaultyVolume)]
     seconds = cluster.random.choice((0.0, *SLOW_SECONDS))
@@ -78,7 +78,7 @@ def power_cut(cluster: Cluster) -> Iterator[None]:
     _power_on(cluster, cluster.nodes)
 
 
-def _power_off(cluster: Cluster, nodes: list[NodeProcess]) -> None:
+def _power_off(cluster: ChaosCluster, nodes: list[NodeProcess]) -> None:
     for node in nodes:
         cluster.network.plug(node.number, "down")
         cluster.network.kill_all(node.number)
@@ -88,7 +88,7 @@ def _power_off(cluster: Cluster, nodes: list[NodeProcess]) -> None:
         cluster.writes_lost += node.volume.lose_power()
 
 
-def _power_on(cluster: Cluster, nodes: list[NodeProcess]) -> None:
+def _power_on(cluster: ChaosCluster, nodes: list[NodeProcess]) -> None:
     for node in nodes:
         cluster.network.plug(node.number, "up")
         node.start(cluster.seed)
@@ -97,7 +97,7 @@ def _power_on(cluster: Cluster, nodes: list[NodeProcess]) -> None:
 # ---- network
 
 
-def split(cluster: Cluster) -> Iterator[None]:
+def split(cluster: ChaosCluster) -> Iterator[None]:
     """A minority, with the leader in it more often than not, is cut off both ways."""
     first = cluster.target()
     others = [node for node in cluster.nodes if node is not first]
@@ -110,7 +110,7 @@ def split(cluster: Cluster) -> Iterator[None]:
     )
 
 
-def one_way(cluster: Cluster) -> Iterator[None]:
+def one_way(cluster: ChaosCluster) -> Iterator[None]:
     """A node hears and is not heard, or the other way round."""
     node = cluster.target()
     cluster.losing(node, "one-way partition")
@@ -120,7 +120,7 @@ def one_way(cluster: Cluster) -> Iterator[None]:
     yield from _on_links(cluster, {link: {"cut": True} for link in cut}, "cut")
 
 
-def ring(cluster: Cluster) -> Iterator[None]:
+def ring(cluster: ChaosCluster) -> Iterator[None]:
     """Every node reaches its two neighbours only; with three nodes, two do not reach each other."""
     order = [node.number for node in cluster.nodes]
     cluster.random.shuffle(order)
@@ -130,12 +130,12 @@ def ring(cluster: Cluster) -> Iterator[None]:
     yield from _on_links(cluster, {link: {"cut": True} for link in cut}, "cut")
 
 
-def loss(cluster: Cluster) -> Iterator[None]:
+def loss(cluster: ChaosCluster) -> Iterator[None]:
     """Every tenth packet is lost."""
     yield from _on_links(cluster, _all_links(cluster, {"loss": 0.1}), "lost")
 
 
-def delay(cluster: Cluster) -> Iterator[None]:
+def delay(cluster: ChaosCluster) -> Iterator[None]:
     """Every packet takes 20 to 160 ms."""
     least = cluster.random.uniform(0.02, 0.08)
     yield from _on_links(cluster, _all_links(cluster, {"delay": least, "jitter": least}), "delayed")
@@ -144,7 +144,7 @@ def delay(cluster: Cluster) -> Iterator[None]:
 def half_broken(rule: dict[str, Any], counted: str) -> Fault:
     """The packets of one node are harmed; the others go on without it."""
 
-    def harm(cluster: Cluster) -> Iterator[None]:
+    def harm(cluster: ChaosCluster) -> Iterator[None]:
         node = cluster.target()
         cluster.losing(node, f"packets {counted}")
         links = {(node.number, other.number): rule for other in cluster.nodes if other is not node}
@@ -155,7 +155,7 @@ def half_broken(rule: dict[str, Any], counted: str) -> Fault:
     return harm
 
 
-def _others_go_on(cluster: Cluster, node: NodeProcess | None = None) -> None:
+def _others_go_on(cluster: ChaosCluster, node: NodeProcess | None = None) -> None:
     """Wait until a member other than `node` leads, and has committed more than was written before."""
     others = [other for other in cluster.nodes if other is not node]
     written = max(cluster.ask(other, "status")["last_index"] for other in others)
@@ -167,12 +167,12 @@ def _others_go_on(cluster: Cluster, node: NodeProcess | None = None) -> None:
     eventually(goes_on, STEP_DOWN_SECONDS, f"{[other.name for other in others]} go on")
 
 
-def _all_links(cluster: Cluster, rule: dict[str, Any]) -> Links:
+def _all_links(cluster: ChaosCluster, rule: dict[str, Any]) -> Links:
     numbers = [node.number for node in cluster.nodes]
     return {(one, other): rule for one in numbers for other in numbers if one != other}
 
 
-def _on_links(cluster: Cluster, links: Links, counted: str) -> Iterator[None]:
+def _on_links(cluster: ChaosCluster, links: Links, counted: str) -> Iterator[None]:
     before = cluster.network.rules(links).get(counted, 0)
     eventually(lambda: cluster.network.rules(links).get(counted, 0) > before, FELT_SECONDS, f"packets are {counted}")
     yield
@@ -185,7 +185,7 @@ def _on_links(cluster: Cluster, links: Links, counted: str) -> Iterator[None]:
 def clock(offset: str, seconds: float) -> Fault:
     """One node's wall clock is wrong, and it leads for a part of that time."""
 
-    def wrong(cluster: Cluster) -> Iterator[None]:
+    def wrong(cluster: ChaosCluster) -> Iterator[None]:
         node = cluster.random.choice(cluster.nodes)
         node.set_clock(offset)
         eventually(lambda: off_by(node, seconds), FELT_SECONDS, f"the clock of {node.name} is off by {offset}")
@@ -198,7 +198,7 @@ def clock(offset: str, seconds: float) -> Fault:
     return wrong
 
 
-def renewal(cluster: Cluster) -> Iterator[None]:
+def renewal(cluster: ChaosCluster) -> Iterator[None]:
     """Let all clocks jump past the end of the certificates, and after the renewal back to before the new ones begin.
 
     A node that restarts then must link, and the cluster must renew the certificates again by itself.
@@ -219,7 +219,7 @@ def renewal(cluster: Cluster) -> Iterator[None]:
     _others_go_on(cluster)
 
 
-def _set_clocks(cluster: Cluster, days: int) -> None:
+def _set_clocks(cluster: ChaosCluster, days: int) -> None:
     for node in cluster.nodes:
         node.set_clock(f"+{days}d")
     eventually(
@@ -229,11 +229,11 @@ def _set_clocks(cluster: Cluster, days: int) -> None:
     )
 
 
-def _are_dated(cluster: Cluster) -> bool:
+def _are_dated(cluster: ChaosCluster) -> bool:
     return all(cluster.ask(node, "dated") for node in cluster.nodes)
 
 
-def _is_linked(cluster: Cluster, node: NodeProcess) -> bool:
+def _is_linked(cluster: ChaosCluster, node: NodeProcess) -> bool:
     """Whether all other members have a link to it, and know it at its own address."""
     others = [other for other in cluster.nodes if other is not node]
     return all(cluster.ask(other, "links").get(node.id) == node.address for other in others)
@@ -244,7 +244,7 @@ def off_by(node: NodeProcess, seconds: float) -> bool:
     return abs(float(node.ask("wall")) - time.time() - seconds) < 60
 
 
-def _try_to_lead(cluster: Cluster, node: NodeProcess) -> None:
+def _try_to_lead(cluster: ChaosCluster, node: NodeProcess) -> None:
     """A node that knows that its clock is wrong may hand leadership over at once."""
     leader = cluster.leader()
     if leader is not node:
@@ -258,7 +258,7 @@ def _try_to_lead(cluster: Cluster, node: NodeProcess) -> None:
 # ---- disks
 
 
-def full(cluster: Cluster) -> Iterator[None]:
+def full(cluster: ChaosCluster) -> Iterator[None]:
     node, volume = cluster.disk(small=True)
     cluster.losing(node, "disk full")
     volume.fill()
@@ -274,7 +274,7 @@ def full(cluster: Cluster) -> Iterator[None]:
     )
 
 
-def fsync_error(cluster: Cluster) -> Iterator[None]:
+def fsync_error(cluster: ChaosCluster) -> Iterator[None]:
     """The node stops for good, also when the disk is well again, until it is restarted."""
     node, volume = cluster.disk()
     cluster.losing(node, "fsync error")
@@ -302,7 +302,7 @@ def _leads(node: NodeProcess) -> bool:
         return False
 
 
-def slow_disk(cluster: Cluster) -> Iterator[None]:
+def slow_disk(cluster: ChaosCluster) -> Iterator[None]:
     _, volume = cluster.disk()
     seconds = cluster.random.choice(SLOW_SECONDS)
     before = volume.command(delay=seconds).get("syncs delayed", 0)
@@ -311,7 +311,7 @@ def slow_disk(cluster: Cluster) -> Iterator[None]:
     volume.command()
 
 
-def hung_disk(cluster: Cluster) -> Iterator[None]:
+def hung_disk(cluster: ChaosCluster) -> Iterator[None]:
     node, volume = cluster.disk()
     cluster.losing(node, "hung disk")
     before = volume.command().get("syncs hung", 0)
@@ -326,14 +326,14 @@ def hung_disk(cluster: Cluster) -> Iterator[None]:
 # ---- members and leaders
 
 
-def transfer(cluster: Cluster) -> Iterator[None]:
+def transfer(cluster: ChaosCluster) -> Iterator[None]:
     leader = cluster.leader()
     target = cluster.random.choice([node for node in cluster.nodes if node is not leader])
     cluster.retried(lambda: cluster.leader().ask("transfer", target.id), f"{target.name} leads")
     yield
 
 
-def add(cluster: Cluster) -> Iterator[None]:
+def add(cluster: ChaosCluster) -> Iterator[None]:
     """The spare host joins, and stays until `remove`."""
     node = cluster.spare
     assert node is not None, "the spare host is a member already"
@@ -344,7 +344,7 @@ def add(cluster: Cluster) -> Iterator[None]:
     yield
 
 
-def remove(cluster: Cluster) -> Iterator[None]:
+def remove(cluster: ChaosCluster) -> Iterator[None]:
     """The member that joined last is removed; its host is the spare one again."""
     assert cluster.spare is None, "nobody was added"
     node = cluster.nodes[-1]
@@ -369,7 +369,7 @@ def _remove(remover: NodeProcess, node: NodeProcess) -> None:
             raise
 
 
-def clone(cluster: Cluster) -> Iterator[None]:
+def clone(cluster: ChaosCluster) -> Iterator[None]:
     """Run a copy of a member's directory on another host, with clients of its own.
 
     The copy must stop, and its original must go on.
@@ -393,7 +393,7 @@ def clone(cluster: Cluster) -> Iterator[None]:
     _others_go_on(cluster)
 
 
-def snapshot(cluster: Cluster) -> Iterator[None]:
+def snapshot(cluster: ChaosCluster) -> Iterator[None]:
     """A node is away until no possible leader has the entries that it lacks: only a snapshot can help it."""
     leader = cluster.leader()
     node = cluster.random.choice([node for node in cluster.nodes if node is not leader])

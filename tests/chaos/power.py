@@ -25,7 +25,7 @@ from typing import NamedTuple
 from tests.chaos.volumes import FaultyVolume
 from tests.support.crashes import deaths
 from tests.support.crashes.account import LOST
-from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, Cluster
+from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, CrashingCluster
 from tests.support.helpers import eventually
 
 NODES = 3
@@ -41,7 +41,7 @@ MANNERS: tuple[str | int, ...] = ("all", "loss", 512, 4096)
 LOSSES = ("writes lost", "writes torn", "names lost")
 PATIENCE = 5
 
-Death = Callable[[Cluster, int, str, int], int | None]
+Death = Callable[[CrashingCluster, int, str, int], int | None]
 
 
 class Moment(NamedTuple):
@@ -113,7 +113,7 @@ class Plant:
                 starting.callback(volume.close)
                 self.volumes.append(volume)
             places = [volume.path for volume in self.volumes]
-            made = Cluster(self._directory, self._seed, places=places, options=SMALL, histories=True)
+            made = CrashingCluster(self._directory, self._seed, places=places, options=SMALL, histories=True)
             self.cluster = starting.enter_context(made)
             self.cluster.found()
             self._stack = starting.pop_all()

@@ -21,7 +21,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.chaos.cluster import SETTLE_SECONDS, Cluster
+from tests.chaos.cluster import SETTLE_SECONDS, ChaosCluster
 from tests.chaos.faults import DAY_SECONDS, off_by
 from tests.chaos.nodes import NodeProcess, Refused, Silent
 from tests.checkers.greylisting import Rules
@@ -130,7 +130,7 @@ def ask(node: NodeProcess, asked: list[dict[str, Any]]) -> list[Answer]:
 
 
 @contextmanager
-def steady(cluster: Cluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
+def steady(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
     yield
 
 
@@ -141,7 +141,7 @@ def start(node: NodeProcess) -> None:
 
 
 @contextmanager
-def killed(cluster: Cluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
+def killed(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
     leader.kill()
     back = hands.give(leader, partial(start, leader))
     yield
@@ -149,7 +149,7 @@ def killed(cluster: Cluster, leader: NodeProcess, hands: Hands) -> Iterator[None
 
 
 @contextmanager
-def cut_off(cluster: Cluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
+def cut_off(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
     others = [node.number for node in cluster.nodes if node is not leader]
     links = [link for other in others for link in ((leader.number, other), (other, leader.number))]
     cluster.network.rules({link: {"cut": True} for link in links})
@@ -183,7 +183,7 @@ HAPPENINGS: dict[str, Any] = {
 UNDISTURBED = ("steady", "leader's clock a day ahead", "leader's clock a day behind")
 
 
-def play(cluster: Cluster, hands: Hands, happening: str, moment: str, number: int) -> list[Pair]:
+def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, number: int) -> list[Pair]:
     """One round, of all pairs."""
     pairs = list(product(cluster.nodes, repeat=2))
 
@@ -245,7 +245,7 @@ def matrix(directory: Path, seed: int, size: int) -> bool:
     try:
         with (
             Hands() as hands,
-            Cluster(size, directory, seed, faulty_disks=False, load=False, settings=SETTINGS) as cluster,
+            ChaosCluster(size, directory, seed, faulty_disks=False, load=False, settings=SETTINGS) as cluster,
         ):
             for number, (happening, moment) in enumerate(product(HAPPENINGS, MOMENTS)):
                 eventually(cluster.settled, SETTLE_SECONDS, "all is well before the round")

@@ -35,7 +35,7 @@ def cli_json(directory: Path, *arguments: str) -> Any:
     return json.loads(cli(directory, *arguments, "--json").stdout)
 
 
-class Cluster:
+class CommandLineCluster:
     """Three services in this process; `init`, `invite`, `join` by the commands."""
 
     def __init__(self, folder: Path) -> None:
@@ -83,37 +83,37 @@ def client(directory: Path) -> Client:
 
 
 @pytest.fixture(scope="module")
-def made() -> Iterator[list[Cluster]]:
-    clusters: list[Cluster] = []
+def made() -> Iterator[list[CommandLineCluster]]:
+    clusters: list[CommandLineCluster] = []
     yield clusters
     for each in clusters:
         each.close()
 
 
 @pytest.fixture
-def cluster(made: list[Cluster], tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def cluster(made: list[CommandLineCluster], tmp_path_factory: pytest.TempPathFactory) -> CommandLineCluster:
     """The one that was there, unless a test has destroyed it: tests run in any order."""
     if not made or not made[-1].directories[0].exists():
-        made.append(Cluster(tmp_path_factory.mktemp("cluster")))
+        made.append(CommandLineCluster(tmp_path_factory.mktemp("cluster")))
         made[-1].start()
     return made[-1]
 
 
-def test_configuration_set_at_a_follower_is_read_everywhere_at_its_revision(cluster: Cluster) -> None:
+def test_configuration_set_at_a_follower_is_read_everywhere_at_its_revision(cluster: CommandLineCluster) -> None:
     revision = cli_json(cluster.follower(), "config", "set", "mail/limit", "7", "--reason", "test")["revision"]
     for directory in cluster.directories:
         eventually(lambda: client(directory).config.get("mail/limit") == 7)  # noqa: B023 - called at once
         assert cli_json(directory, "config", "get", "mail/limit")["revision"] == revision
 
 
-def test_a_change_at_the_leader_is_watched_at_a_follower(cluster: Cluster) -> None:
+def test_a_change_at_the_leader_is_watched_at_a_follower(cluster: CommandLineCluster) -> None:
     changes = client(cluster.follower()).config.watch("seen/", since=0)
     cli(cluster.leader(), "config", "set", "seen/it", "yes")
     assert next(changes)["value"] == "yes"
     changes.close()
 
 
-def test_a_sender_deferred_at_one_node_passes_at_another(cluster: Cluster) -> None:
+def test_a_sender_deferred_at_one_node_passes_at_another(cluster: CommandLineCluster) -> None:
     cli(cluster.follower(), "greylist", "settings", "delay=1")
     addresses = [client(each).status()["policy"]["address"] for each in cluster.directories]
     with PolicyClient(addresses[0]) as first, PolicyClient(addresses[2]) as last:
@@ -130,7 +130,7 @@ def test_a_sender_deferred_at_one_node_passes_at_another(cluster: Cluster) -> No
     assert explained["action"] == "pass"
 
 
-def test_every_other_verb_works_at_a_follower(cluster: Cluster) -> None:
+def test_every_other_verb_works_at_a_follower(cluster: CommandLineCluster) -> None:
     here = cluster.follower()
     assert len(cli_json(here, "status")["members"]) == 3
     assert [each["name"] for each in cli_json(here, "members")] == list(NAMES)
@@ -147,13 +147,13 @@ def test_every_other_verb_works_at_a_follower(cluster: Cluster) -> None:
     cli(here, "members", "move", "mx1", f"{host}:{port}")
 
 
-def test_leadership_is_transferred_from_a_follower_to_it(cluster: Cluster) -> None:
+def test_leadership_is_transferred_from_a_follower_to_it(cluster: CommandLineCluster) -> None:
     here = cluster.follower()
     assert cli(here, "transfer", here.name).stdout == f"{here.name} is the leader\n"
     assert cluster.leader() == here
 
 
-def test_certificates_are_renewed_from_a_follower(cluster: Cluster) -> None:
+def test_certificates_are_renewed_from_a_follower(cluster: CommandLineCluster) -> None:
     before = cli_json(cluster.follower(), "certs")["generation"]
     number = cli_json(cluster.follower(), "certs", "rotate")["generation"]
     assert number > before
@@ -161,7 +161,7 @@ def test_certificates_are_renewed_from_a_follower(cluster: Cluster) -> None:
         eventually(lambda: client(directory).certs.show()["generation"] == number)  # noqa: B023 - called at once
 
 
-def test_who_has_changed_what_is_one_log_on_every_node_and_in_each_event_record(cluster: Cluster) -> None:
+def test_who_has_changed_what_is_one_log_on_every_node_and_in_each_event_record(cluster: CommandLineCluster) -> None:
     here, user = cluster.follower(), getpass.getuser()
     because = ("--reason", "audited")
     cli(here, "config", "set", "audited/key", "a-value", *because)
@@ -203,7 +203,7 @@ def test_who_has_changed_what_is_one_log_on_every_node_and_in_each_event_record(
         assert "a-value" not in cli(directory, "audit").stdout
 
 
-def test_destroying_at_a_follower_ends_every_node(cluster: Cluster) -> None:
+def test_destroying_at_a_follower_ends_every_node(cluster: CommandLineCluster) -> None:
     refused = CliRunner().invoke(main, ["-C", str(cluster.follower()), "destroy", "--confirm", "mail"])
     assert refused.exit_code == 4  # there are others, and nobody said that they are meant
     plan = cli_json(cluster.follower(), "destroy", "--dry-run")

@@ -19,7 +19,7 @@ from raftcluster.hosts.installation import paths
 from tests.support.children import Child
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
-from tests.support.served import Cluster, Served, program, retried
+from tests.support.served import Served, ServedCluster, program, retried
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -201,7 +201,7 @@ def test_init_if_needed_accepts_only_the_same_kind(tmp_path: Path, made: list[st
 
 
 def test_a_host_joins_by_files_when_it_asks_for_the_right_kind(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 1, Plain, mail=False) as cluster:
+    with ServedCluster(tmp_path, 1, Plain, mail=False) as cluster:
         member = cluster.leader()
         new = plain(tmp_path, "app2")
         request = ["certs", "request", str(tmp_path / "request"), *new.options()]
@@ -242,7 +242,7 @@ def test_a_restored_cluster_is_one_without_too(node: Plain) -> None:
 
 
 def test_loss_of_the_quorum_recovery_rejoin_and_destruction(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 3, Plain, mail=False) as cluster:
+    with ServedCluster(tmp_path, 3, Plain, mail=False) as cluster:
         first = cluster.leader()
         second = cluster.grow()
         third = cluster.grow()

@@ -21,7 +21,7 @@ from raftcluster.internal.machine_parts import NUMBER
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 
 
-class Cluster:
+class RevisedConfig:
     """A configuration with 14 revisions, among them transactions, a deletion and a large value."""
 
     def __init__(self) -> None:
@@ -36,16 +36,16 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    cluster = Cluster()
+def cluster() -> Iterator[RevisedConfig]:
+    cluster = RevisedConfig()
     yield cluster
     cluster.config.close()
 
 
-def test_an_unaltered_history_is_verified_with_equal_digests(cluster: Cluster) -> None:
+def test_an_unaltered_history_is_verified_with_equal_digests(cluster: RevisedConfig) -> None:
     proof = cluster.config.verify()
     assert (proof.first, proof.last, proof.bad, proof.reason) == (1, 14, None, "")
-    assert proof == Cluster().config.verify()
+    assert proof == RevisedConfig().config.verify()
     cluster.config.set("a", 9)
     assert cluster.config.verify().digest != proof.digest
     empty = Config(LocalHost([ConfigMachine()]), MemoryRows()).verify()
@@ -53,7 +53,7 @@ def test_an_unaltered_history_is_verified_with_equal_digests(cluster: Cluster) -
 
 
 def test_the_configuration_may_change_between_two_steps_of_a_verification(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: RevisedConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history, "ROWS", 1)
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
@@ -103,7 +103,7 @@ def revision_of(table: str, key: bytes, rows: LocalTables) -> int:
 
 
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
-def test_a_flipped_bit_is_found_by_its_revision(cluster: Cluster, table: str) -> None:
+def test_a_flipped_bit_is_found_by_its_revision(cluster: RevisedConfig, table: str) -> None:
     dice = random.Random(table)
     print(f"seed {table!r}")
     rows = cluster.rows.rows[table]
@@ -112,7 +112,7 @@ def test_a_flipped_bit_is_found_by_its_revision(cluster: Cluster, table: str) ->
             place, bit = dice.randrange(len(row)), 1 << dice.randrange(8)
             rows[key] = row[:place] + bytes([row[place] ^ bit]) + row[place + 1 :]
             proof = cluster.config.verify()
-            assert proof.bad == revision_of(table, key, cluster.rows if table != VALUES else Cluster().rows), (
+            assert proof.bad == revision_of(table, key, cluster.rows if table != VALUES else RevisedConfig().rows), (
                 key,
                 place,
             )
@@ -121,7 +121,7 @@ def test_a_flipped_bit_is_found_by_its_revision(cluster: Cluster, table: str) ->
 
 
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
-def test_a_missing_row_is_found_by_its_revision(cluster: Cluster, table: str) -> None:
+def test_a_missing_row_is_found_by_its_revision(cluster: RevisedConfig, table: str) -> None:
     rows = cluster.rows.rows[table]
     for key, row in sorted(rows.items()):
         expected = revision_of(table, key, cluster.rows)
@@ -130,14 +130,14 @@ def test_a_missing_row_is_found_by_its_revision(cluster: Cluster, table: str) ->
         rows[key] = row
 
 
-def forged_version(cluster: Cluster) -> None:
+def forged_version(cluster: RevisedConfig) -> None:
     """A version with another value."""
     rows, key = cluster.rows.rows, b"a\0" + NUMBER.pack(5)
     version = codec.unpack(rows[HISTORY][key])
     rows[HISTORY][key] = codec.pack([*version[:2], 99, *version[3:]])
 
 
-def forged_change(cluster: Cluster) -> None:
+def forged_change(cluster: RevisedConfig) -> None:
     """A version with another value, and a change with its digest."""
     forged_version(cluster)
     rows, stamp = cluster.rows.rows, NUMBER.pack(5)
@@ -146,15 +146,15 @@ def forged_change(cluster: Cluster) -> None:
     rows[CHANGES][stamp] = codec.pack([before, time, [[*changed[:2], digest_of(version)]]])
 
 
-def planted_version(cluster: Cluster) -> None:
+def planted_version(cluster: RevisedConfig) -> None:
     cluster.rows.rows[HISTORY][b"b\0" + NUMBER.pack(5)] = cluster.rows.rows[HISTORY][b"b\0" + NUMBER.pack(6)]
 
 
-def planted_value(cluster: Cluster) -> None:
+def planted_value(cluster: RevisedConfig) -> None:
     cluster.rows.rows[VALUES][b"z"] = codec.pack([5, 0, 1, "", "", "mx1", 1, 1])
 
 
-def newest_taken_back(cluster: Cluster) -> None:
+def newest_taken_back(cluster: RevisedConfig) -> None:
     """The last change is removed from all tables; only the head of the chain is left."""
     rows = cluster.rows.rows
     del rows[CHANGES][NUMBER.pack(14)], rows[HISTORY][b"c/d\0" + NUMBER.pack(14)]
@@ -164,7 +164,7 @@ def newest_taken_back(cluster: Cluster) -> None:
     rows["state"][b"revision"] = NUMBER.pack(13)
 
 
-def forgotten_by_hand(cluster: Cluster) -> None:
+def forgotten_by_hand(cluster: RevisedConfig) -> None:
     """Versions are counted as dropped that still exist."""
     changes, _, size = codec.unpack(cluster.rows.rows[KEPT][b"a"])
     cluster.rows.rows[KEPT][b"a"] = codec.pack([changes, 3, size])
@@ -181,13 +181,13 @@ def forgotten_by_hand(cluster: Cluster) -> None:
         (forgotten_by_hand, 1),
     ],
 )
-def test_a_forgery_is_found(cluster: Cluster, forge: Callable[[Cluster], None], bad: int) -> None:
+def test_a_forgery_is_found(cluster: RevisedConfig, forge: Callable[[RevisedConfig], None], bad: int) -> None:
     forge(cluster)
     proof = cluster.config.verify()
     assert proof.bad == bad, proof.reason
 
 
-def test_a_recomputed_chain_has_another_digest(cluster: Cluster) -> None:
+def test_a_recomputed_chain_has_another_digest(cluster: RevisedConfig) -> None:
     """The whole chain is recomputed: only a digest noted elsewhere reveals it."""
     before = cluster.config.verify().digest
     forger = LocalHost([ConfigMachine()])

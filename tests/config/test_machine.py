@@ -28,7 +28,7 @@ from raftcluster.machine import StateMachine
 from tests.support.local_host import LocalHost, LocalTables
 
 
-class Cluster(LocalHost):
+class ConfigHost(LocalHost):
     """A configuration on one host."""
 
     def __init__(self) -> None:
@@ -43,15 +43,15 @@ class Cluster(LocalHost):
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster()
+def cluster() -> ConfigHost:
+    return ConfigHost()
 
 
 def test_is_a_state_machine() -> None:
     assert isinstance(ConfigMachine(), StateMachine)
 
 
-def test_every_change_gets_the_next_revision_of_the_cluster(cluster: Cluster) -> None:
+def test_every_change_gets_the_next_revision_of_the_cluster(cluster: ConfigHost) -> None:
     assert cluster.set("a/b", 5) == 1
     assert cluster.set("c", "text") == 2
     assert cluster.set("a/b", [1, {"x": None}]) == 3
@@ -72,7 +72,7 @@ def test_every_change_gets_the_next_revision_of_the_cluster(cluster: Cluster) ->
 @pytest.mark.parametrize(
     "value", [None, True, False, 0, -(2**63), 2**64 - 1, 1.5, "", "ü", b"\0", [], {}, [[{"a": [1]}]]]
 )
-def test_values_keep_their_type(cluster: Cluster, value: Any) -> None:
+def test_values_keep_their_type(cluster: ConfigHost, value: Any) -> None:
     cluster.set("key", value)
     entry = read_entry(cluster.rows, "key")
     assert entry is not None
@@ -99,7 +99,7 @@ def deep(levels: int) -> Any:
         deep(limits.NESTING - 2),
     ],
 )
-def test_invalid_values_are_rejected(cluster: Cluster, value: Any) -> None:
+def test_invalid_values_are_rejected(cluster: ConfigHost, value: Any) -> None:
     with pytest.raises(Rejected):
         cluster.set("key", value)
     assert not cluster.rows.rows[VALUES]
@@ -108,7 +108,7 @@ def test_invalid_values_are_rejected(cluster: Cluster, value: Any) -> None:
 @pytest.mark.parametrize(
     "key", ["a", "0", "a.b-c_d", "a/b/c", "..", "x" * config_rules.CONFIG_KEY_BYTES, "locals/x", "a/local/b"]
 )
-def test_valid_keys(cluster: Cluster, key: str) -> None:
+def test_valid_keys(cluster: ConfigHost, key: str) -> None:
     assert cluster.set(key, 1) == 1
 
 
@@ -132,7 +132,7 @@ def test_valid_keys(cluster: Cluster, key: str) -> None:
         b"a",
     ],
 )
-def test_invalid_keys(cluster: Cluster, key: Any) -> None:
+def test_invalid_keys(cluster: ConfigHost, key: Any) -> None:
     with pytest.raises(Rejected, match="no configuration key"):
         cluster.set(key, 1)
 
@@ -143,14 +143,14 @@ SEGMENTS = st.lists(st.from_regex(r"[a-z0-9_.-]{1,8}", fullmatch=True), max_size
 @given(SEGMENTS, st.sampled_from(["set", "delete"]), st.sampled_from([[], ["nodes", "mx1"]]))
 def test_local_keys_are_rejected(segments: list[str], operation: str, override: list[str]) -> None:
     """The rejection says why a local key cannot be replicated."""
-    cluster = Cluster()
+    cluster = ConfigHost()
     key = "/".join([*override, "local", *segments])
     with pytest.raises(Rejected, match="belongs to one node"):
         cluster.set(key, 1) if operation == "set" else cluster.delete(key)
     assert not any(cluster.rows.rows.values())
 
 
-def test_greylist_keys_are_rejected(cluster: Cluster) -> None:
+def test_greylist_keys_are_rejected(cluster: ConfigHost) -> None:
     with pytest.raises(Rejected, match="checked together"):
         cluster.set("greylist/delay", 5)
 
@@ -173,13 +173,13 @@ def test_greylist_keys_are_rejected(cluster: Cluster) -> None:
         ["delete", "a", "me", "why", "mx1", None],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: Cluster, command: Any) -> None:
+def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: ConfigHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("config", command)
     assert not any(cluster.rows.rows.values())
 
 
-def test_compare_and_set(cluster: Cluster) -> None:
+def test_compare_and_set(cluster: ConfigHost) -> None:
     assert cluster.set("a", 1, 0) == 1
     cluster.set("b", 1)
     assert cluster.set("a", 2, 1) == 3
@@ -200,7 +200,7 @@ def test_compare_and_set(cluster: Cluster) -> None:
     assert read_revision(cluster.rows) == 5
 
 
-def test_history_is_bounded_per_key(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_is_bounded_per_key(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
     cluster.set("other", 0)
     for number in range(10):
@@ -213,7 +213,7 @@ def test_history_is_bounded_per_key(cluster: Cluster, monkeypatch: pytest.Monkey
     assert len(cluster.rows.rows[CHANGES]) == 12, "what has happened is listed longer than what it was is kept"
 
 
-def test_keys_are_listed_by_prefix(cluster: Cluster) -> None:
+def test_keys_are_listed_by_prefix(cluster: ConfigHost) -> None:
     for key in ("a", "a/b", "a/c", "ab", "b"):
         cluster.set(key, 1)
     cluster.delete("a/c")
@@ -223,7 +223,7 @@ def test_keys_are_listed_by_prefix(cluster: Cluster) -> None:
     assert read_keys(cluster.rows, "a", "a/b", 2) == ["ab"]
 
 
-def test_changes_are_read_from_a_revision_on(cluster: Cluster) -> None:
+def test_changes_are_read_from_a_revision_on(cluster: ConfigHost) -> None:
     for number in range(6):
         cluster.set("a/x" if number % 2 else "b", number)
     page = read_changes(cluster.rows, "a/", 0, 2)
@@ -235,7 +235,7 @@ def test_changes_are_read_from_a_revision_on(cluster: Cluster) -> None:
     assert read_changes(cluster.rows, "a/", 6, 2) == ChangePage([], 6)
 
 
-def test_reading_forgotten_changes_returns_none(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_forgotten_changes_returns_none(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
     for number in range(5):
         cluster.set("key", number)
@@ -258,7 +258,7 @@ OPERATIONS = st.lists(
 
 @given(OPERATIONS)
 def test_against_a_naive_configuration_on_two_nodes(operations: list[tuple[str, str, int, int | None]]) -> None:
-    one, other = Cluster(), Cluster()
+    one, other = ConfigHost(), ConfigHost()
     known: dict[str, tuple[int, int]] = {}
     revision = 0
     for operation, key, value, expected in operations:

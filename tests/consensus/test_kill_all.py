@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.crashes.cluster import Cluster, places
+from tests.support.crashes.cluster import CrashingCluster, places
 from tests.support.helpers import SEED
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -22,7 +22,7 @@ ACKNOWLEDGED_MAX = 400  # per node and round, when it is killed
 @pytest.mark.timeout(480)
 @pytest.mark.slow
 def test_no_acknowledged_check_is_lost_and_none_is_applied_twice(tmp_path: Path) -> None:
-    with Cluster(tmp_path, SEED, places=places(tmp_path, NODES)) as cluster:
+    with CrashingCluster(tmp_path, SEED, places=places(tmp_path, NODES)) as cluster:
         cluster.found()
         for _ in range(ROUNDS):
             cluster.write()

@@ -16,7 +16,7 @@ from tests.released.releases import environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
-from tests.support.served import SECONDS, Cluster, Served
+from tests.support.served import SECONDS, Served, ServedCluster
 
 PROGRAMS = Path(__file__).with_name("programs")
 DEFERRED = "defer new"
@@ -106,7 +106,7 @@ def greylist_across_killed_leaders(folder: Path, *, kills: int, deadline: float,
 
     `processes` has the sizes of the gateways. The last one is that beside the first leader.
     """
-    with Cluster(folder, 3, WithWorkers) as cluster, ExitStack() as running:
+    with ServedCluster(folder, 3, WithWorkers) as cluster, ExitStack() as running:
         cluster.grow()
         cluster.grow()
         eventually(cluster.settled, SECONDS, "the cluster is settled")

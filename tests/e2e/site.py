@@ -39,7 +39,7 @@ PREFIX: Final = "/opt/raftcluster"
 
 
 @dataclass
-class Site:
+class SshSite:
     """Hosts with sshd, and the last one, where the administrator is; it becomes no node."""
 
     hosts: Hosts
@@ -123,7 +123,7 @@ def changed(artefact: Path, to: Path, file: str, old: str, new: str) -> Path:
 
 
 @contextmanager
-def bare(folder: Path, count: int, known: int, *, systemd: int = 0, roots: Sequence[str] = ()) -> Iterator[Site]:
+def bare(folder: Path, count: int, known: int, *, systemd: int = 0, roots: Sequence[str] = ()) -> Iterator[SshSite]:
     """Provide a site of `count` hosts that accept logins by key and by password.
 
     The administrator knows the host keys of `known` of them, systemd runs on the last `systemd` of them, and the first
@@ -136,7 +136,7 @@ def bare(folder: Path, count: int, known: int, *, systemd: int = 0, roots: Seque
             stack.enter_context(Machine(hosts, number, folder, systemd=number in with_systemd, root=root))
             for number, root in zip(hosts.numbers, chain(roots, repeat("/")), strict=False)
         ]
-        found = Site(hosts, machines[:-1], machines[-1], folder)
+        found = SshSite(hosts, machines[:-1], machines[-1], folder)
         public = ssh.key(folder / "id")
         for number, machine in enumerate(machines, 1):
             machine.names({f"mx{other}.test": f"10.77.0.{other}" for other in hosts.numbers})

@@ -10,7 +10,7 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.commands import run
 from tests.support.helpers import eventually
-from tests.support.served import Cluster, Downgradable, Served
+from tests.support.served import Downgradable, Served, ServedCluster
 from tests.support.web_client import WebClient, WebServed
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -28,7 +28,7 @@ def issue(node: Served, name: str) -> str:
     return run(node.directory, "web", "token", "--desk", name).stdout.strip().split("#token=")[1]
 
 
-def restart(cluster: Cluster, node: Served, version: Path) -> None:
+def restart(cluster: ServedCluster, node: Served, version: Path) -> None:
     node.stop()
     node.code = version
     node.start()
@@ -37,7 +37,7 @@ def restart(cluster: Cluster, node: Served, version: Path) -> None:
 
 def test_links_of_both_versions_during_an_upgrade(tmp_path: Path, installed: Callable[[str], Path]) -> None:
     released = installed("0.2.0")
-    with Cluster(tmp_path, 2, DowngradableWebServed) as cluster:
+    with ServedCluster(tmp_path, 2, DowngradableWebServed) as cluster:
         new = cluster.nodes[0]
         old = cluster.grow()
         eventually(cluster.settled)

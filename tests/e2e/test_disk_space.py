@@ -16,7 +16,7 @@ from raftcluster.internal.limits import DISK_RESERVE_BYTES, GIB, KIB, MIB
 from tests.chaos.volumes import mount, umount
 from tests.support.commands import run
 from tests.support.helpers import PATIENCE_SECONDS, eventually
-from tests.support.served import Cluster, Served, program
+from tests.support.served import Served, ServedCluster, program
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -70,7 +70,7 @@ def bloat(node: Served, volume: Path) -> None:
 
 
 def test_a_stalled_backup_fails_and_the_node_goes_on(volume: Path, tmp_path: Path) -> None:
-    with Cluster(volume, 1, WithSmallBuffers) as cluster:
+    with ServedCluster(volume, 1, WithSmallBuffers) as cluster:
         (node,) = cluster.nodes
         rewrite(node)
         leave_free(volume, DISK_RESERVE_BYTES + 48 * MIB)
@@ -90,7 +90,7 @@ def test_a_stalled_backup_fails_and_the_node_goes_on(volume: Path, tmp_path: Pat
 
 def test_a_single_node_works_in_its_free_pages_and_gets_the_space_back(volume: Path, tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
-    with Cluster(volume, 1) as cluster:
+    with ServedCluster(volume, 1) as cluster:
         (node,) = cluster.nodes
         bloat(node, volume)
         rewrite(node)
@@ -105,7 +105,7 @@ def test_a_single_node_works_in_its_free_pages_and_gets_the_space_back(volume: P
 
 
 def test_a_member_gets_the_space_back_by_rejoining(volume: Path) -> None:
-    with Cluster(volume.parent, 3) as cluster:
+    with ServedCluster(volume.parent, 3) as cluster:
         cluster.grow()
         node = cluster.coming()
         node.directory = volume / node.name

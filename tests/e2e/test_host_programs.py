@@ -25,7 +25,7 @@ from tests.e2e.hosts import Hosts
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
-from tests.support.served import SECONDS, Cluster, Served, retried
+from tests.support.served import SECONDS, Served, ServedCluster, retried
 from tests.support.varied_mail import varied_mail
 
 PORT = 8000
@@ -53,7 +53,7 @@ WEB_SERVERS = {
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    with Cluster(tmp_path_factory.mktemp("node"), 1, WithWorkers, lab=True) as cluster:
+    with ServedCluster(tmp_path_factory.mktemp("node"), 1, WithWorkers, lab=True) as cluster:
         (only,) = cluster.nodes
         retried(lambda: only.client.config.set("gateway/banner", "hello"), "the banner is set")
         yield only

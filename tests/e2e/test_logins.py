@@ -14,7 +14,7 @@ from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import CommandResult
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
 from tests.e2e.daemons import ssh
-from tests.e2e.site import KEYS, PASSWORD, USER, Site, bare
+from tests.e2e.site import KEYS, PASSWORD, USER, SshSite, bare
 from tests.support.helpers import eventually
 
 GREETINGS = {
@@ -41,7 +41,7 @@ while True:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
     with bare(tmp_path_factory.mktemp("logins"), 1, 1) as found:
         yield found
 
@@ -56,7 +56,7 @@ class AdminSsh(Ssh):
         return [*self.enter, *super().command_line()]
 
 
-def login(site: Site, shell: str = "", config: str = "") -> Ssh:
+def login(site: SshSite, shell: str = "", config: str = "") -> Ssh:
     """As root, or as a new account with that shell."""
     if shell:
         ssh.admit(site.machines[0], (site.folder / "id.pub").read_text(), shell)
@@ -67,7 +67,7 @@ def login(site: Site, shell: str = "", config: str = "") -> Ssh:
 
 
 @pytest.mark.parametrize("shell", GREETINGS)
-def test_any_login_shell_with_a_greeting(site: Site, shell: str) -> None:
+def test_any_login_shell_with_a_greeting(site: SshSite, shell: str) -> None:
     remote, (file, greeting) = login(site, shell), GREETINGS[shell]
     site.machines[0].write(f"/home/{shell}/{file}", greeting)
     word = "it's\necho !1 \\\\ $HOME\n"
@@ -78,17 +78,17 @@ def test_any_login_shell_with_a_greeting(site: Site, shell: str) -> None:
     running.close()
 
 
-def test_an_account_without_a_shell(site: Site) -> None:
+def test_an_account_without_a_shell(site: SshSite) -> None:
     with pytest.raises(Refusal, match="POSIX shell: This account is currently not available"):
         query(login(site, "nologin"), "/d")
 
 
-def test_a_failed_negotiation_is_named(site: Site) -> None:
+def test_a_failed_negotiation_is_named(site: SshSite) -> None:
     with pytest.raises(SshFailed, match=r"Unable to negotiate.*no matching cipher"):
         query(login(site, config="Ciphers 3des-cbc\n"), "/d")
 
 
-def test_a_closed_connection_is_named(site: Site) -> None:
+def test_a_closed_connection_is_named(site: SshSite) -> None:
     site.machines[0].start("closing", [sys.executable, "-c", CLOSING])
     eventually(lambda: site.machines[0].listens(2222))
     with pytest.raises(SshFailed, match="Connection closed by") as caught:
@@ -96,7 +96,7 @@ def test_a_closed_connection_is_named(site: Site) -> None:
     assert caught.value.failure is Failure.UNREACHABLE
 
 
-def test_a_jump_host_asks_nothing_at_a_terminal(site: Site) -> None:
+def test_a_jump_host_asks_nothing_at_a_terminal(site: SshSite) -> None:
     config = f"Host mx1.test\nProxyJump jump\nHost jump\nHostName mx1.test\nIdentityFile {KEYS}/id\n"
     remote = login(site, config=config)
     terminal = "import os, sys; os.setsid(); ends = os.openpty(); os.open(os.ttyname(ends[1]), os.O_RDWR); "
@@ -108,7 +108,7 @@ def test_a_jump_host_asks_nothing_at_a_terminal(site: Site) -> None:
     assert known.run(["uname", "-n"]).out == "mx1\n"
 
 
-def test_a_password_where_the_temporary_folder_is_noexec(site: Site) -> None:
+def test_a_password_where_the_temporary_folder_is_noexec(site: SshSite) -> None:
     login(site)
     site.admin.said("mount", "-t", "tmpfs", "-o", "noexec", "tmpfs", "/mnt")
     env, program = ["env", "-u", "XDG_RUNTIME_DIR", "TMPDIR=/mnt"], [sys.executable, "-c", WITH_PASSWORD]
@@ -119,7 +119,7 @@ def test_a_password_where_the_temporary_folder_is_noexec(site: Site) -> None:
     )
 
 
-def test_the_commands_of_busybox_do_not_pass(site: Site) -> None:
+def test_the_commands_of_busybox_do_not_pass(site: SshSite) -> None:
     assert query(login(site), "/d").lacks == ()
     for name in ("sha256sum", "setsid", "setpriv"):
         site.machines[0].said("ln", "-sf", "/bin/busybox", f"/usr/bin/{name}")

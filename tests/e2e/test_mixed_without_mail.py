@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.test_no_mail import Plain, plain, said
 from tests.released.releases import environment, install
-from tests.support.served import Cluster
+from tests.support.served import ServedCluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path) -> None:
     (tmp_path / "release").mkdir()
     released = environment(install("0.2.0", tmp_path / "release"))
-    with Cluster(tmp_path, 1, Plain, mail=False) as cluster:
+    with ServedCluster(tmp_path, 1, Plain, mail=False) as cluster:
         member = cluster.leader()
         new = plain(tmp_path, "app2")
         token = str(member.client.members.invite(new.name)["token"])

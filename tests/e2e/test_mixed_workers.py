@@ -15,7 +15,7 @@ from tests.released.releases import environment
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, Downgradable, Served
+from tests.support.served import SECONDS, Downgradable, Served, ServedCluster
 
 
 class DowngradableWithWorkers(Downgradable, WithWorkers):
@@ -29,7 +29,7 @@ def released(installed: Callable[[str], Path]) -> Path:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Served]:
-    with Cluster(tmp_path, 1, DowngradableWithWorkers) as cluster:
+    with ServedCluster(tmp_path, 1, DowngradableWithWorkers) as cluster:
         yield cluster.nodes[0]
 
 

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from raftcluster.cli.main import main
 from tests.support.helpers import eventually
-from tests.support.served import Cluster, Served
+from tests.support.served import Served, ServedCluster
 
 USER, READERS, EDITORS = 61_000, 61_001, 61_002
 AS_USER = f"""
@@ -67,12 +67,12 @@ def assert_exits(node, groups, expected):
 
 
 def test_a_missing_permission_is_not_a_missing_node(folder):
-    with Cluster(folder, 1) as cluster:
+    with ServedCluster(folder, 1) as cluster:
         assert_exits(cluster.nodes[0], [], {"status": 10, "serve --policy none": 10, "events": 10, "health": 3})
 
 
 def test_one_group_reads_and_one_changes(folder):
-    with Cluster(folder, 1, WithGroups) as cluster:
+    with ServedCluster(folder, 1, WithGroups) as cluster:
         (node,) = cluster.nodes
         reads = dict.fromkeys(["status", "health", "members", "certs show", "greylist stats"], 0)
         changes = ["config set a/b 1", "config get a/b", "greylist settings delay=90", "audit"]
@@ -90,7 +90,7 @@ def test_one_group_reads_and_one_changes(folder):
 
 
 def test_a_change_on_a_full_disk_names_the_cause(folder):
-    with Cluster(folder, 1, OnSmallDisk) as cluster:
+    with ServedCluster(folder, 1, OnSmallDisk) as cluster:
         (node,) = cluster.nodes
 
         def run(*words):

@@ -32,7 +32,7 @@ KEYTAB = "BQIAAABHAAIAC0VYQU1QTEUuT1JHAARob3N0AA9teDMuZXhhbXBsZS5vcmcAAAABawvQog
 
 
 @dataclass
-class Site:
+class PreflightMachines:
     """Four machines: commands are run on the first, as an administrator does; the others have sshd."""
 
     machines: dict[int, Machine]
@@ -54,7 +54,7 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[PreflightMachines]:
     with ExitStack() as stack:
         hosts = stack.enter_context(Hosts(len(NUMBERS)))
         machines = {number: stack.enter_context(Machine(hosts, number, tmp_path)) for number in NUMBERS}
@@ -69,7 +69,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
                 ssh.admit(machine, public, "admin")
         machines[1].write(f"{KEYS}/id", (tmp_path / "id").read_text(), "600")
         machines[1].write(f"{KEYS}/known_hosts", ssh.known(keys))
-        yield Site(machines, keys)
+        yield PreflightMachines(machines, keys)
 
 
 def failed(report: dict[str, Any]) -> dict[tuple[str, str], dict[str, str]]:
@@ -88,7 +88,7 @@ def faketime() -> Path:
     return Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
 
 
-def test_hosts_are_checked_and_mended_by_what_is_printed(site: Site) -> None:
+def test_hosts_are_checked_and_mended_by_what_is_printed(site: PreflightMachines) -> None:
     _, two, three, four = site.machines.values()
     hosts = ("mx2.test", "mx3.test", "mx4.test")
     code, report, said = site.command("preflight", *hosts)
@@ -153,7 +153,7 @@ def test_hosts_are_checked_and_mended_by_what_is_printed(site: Site) -> None:
     assert {each["said"] for each in report["rows"] if each["check"] == "privilege"} == {"sudo without a password"}
 
 
-def test_typed_and_detected_hosts_become_one_list(site: Site) -> None:
+def test_typed_and_detected_hosts_become_one_list(site: PreflightMachines) -> None:
     one, two, three, _ = site.machines.values()
     conf = (
         "nodelist {\n node {\n ring0_addr: 10.77.0.2\n name: mx2\n }\n node {\n ring0_addr: 10.77.0.3\n"

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Cluster, Patient, Served
+from tests.support.served import Patient, Served, ServedCluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -39,7 +39,7 @@ def peak_bytes(node: Served) -> int:
 
 
 def test_twenty_large_mails_at_once_are_held_and_copied_in_little_memory(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 2, Holding, lab=True) as cluster, ExitStack() as stack:
+    with ServedCluster(tmp_path, 2, Holding, lab=True) as cluster, ExitStack() as stack:
         taking = cluster.nodes[0]
         copying = cluster.admit()
         host, port = taking.client.status()["quarantine"]["address"].split(":")

@@ -15,7 +15,7 @@ from raftcluster.hosts.installation.paths import DIRECTORY, OPTIONS
 from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.internal.version import VERSION
 from tests.e2e.machines import Machine
-from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, Site, bare, changed, traces
+from tests.e2e.site import KEYS, PASSWORD, PREFIX, USER, SshSite, bare, changed, traces
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
@@ -148,7 +148,7 @@ def test_hosts_of_ssh_config_a_clone_and_a_new_voter(tmp_path: Path, artefact: P
         assert pinned == {"10.77.0.1", "[mx2.test]:2222", "the-third"}
 
 
-def members(site: Site) -> list[dict[str, Any]]:
+def members(site: SshSite) -> list[dict[str, Any]]:
     said = site.machines[0].said(f"{PREFIX}/bin/raftcluster", "members", "--json")
     return list(json.loads(said))
 
@@ -235,7 +235,7 @@ class Upgrade(NamedTuple):
     """This many requests found their node down, and went to the next one."""
 
 
-def upgrade_under_traffic(site: Site, newer: Path) -> Upgrade:
+def upgrade_under_traffic(site: SshSite, newer: Path) -> Upgrade:
     """Upgrade all hosts to the artefact `newer`, while strangers ask at their policy servers."""
     plan = [[f"inet:{each.address}:{POLICY_PORT}" for each in site.machines], DELAY_SECONDS, PER_SECOND, SEED]
     words = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.e2e.traffic", json.dumps(plan)]
@@ -318,6 +318,6 @@ def as_before(machine: Machine, before: str) -> bool:
     return [line for line in traces(machine).splitlines() if "/var/lib/raftcluster" not in line] == before.splitlines()
 
 
-def running(site: Site, number: int) -> str:
+def running(site: SshSite, number: int) -> str:
     """The release that runs on a machine."""
     return site.machines[number].said("readlink", f"{PREFIX}/current").strip().removeprefix("releases/")

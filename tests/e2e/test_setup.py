@@ -14,7 +14,7 @@ import pytest
 from raftcluster.hosts.installation.paths import HostPaths
 from tests.e2e import secrets
 from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
-from tests.e2e.site import MARK, PASSWORD, PREFIX, USER, Site, bare, traces
+from tests.e2e.site import MARK, PASSWORD, PREFIX, USER, SshSite, bare, traces
 from tests.support.helpers import eventually
 
 DELAY_SECONDS = 2
@@ -85,7 +85,7 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
             eventually(partial(as_before, site, number, before[number]), what=f"mx{number + 1} is as it was before")
 
 
-def deferred_and_passed(site: Site, log: SystemLog) -> None:
+def deferred_and_passed(site: SshSite, log: SystemLog) -> None:
     with ExitStack() as stack:
         mails = [Postfix(site.hosts, number, log, f"check_policy_service {POLICY}") for number in (1, 3)]
         for mail in mails:
@@ -100,7 +100,7 @@ def deferred_and_passed(site: Site, log: SystemLog) -> None:
         eventually(lambda: mails[1].send(*triplet).recipient.code == 250, what="it passes at another host")
 
 
-def as_before(site: Site, number: int, before: str) -> bool:
+def as_before(site: SshSite, number: int, before: str) -> bool:
     """But for the tombstone and the event record."""
     lines = traces(site.machines[number]).splitlines()
     kept = [line for line in lines if line.startswith("/var/lib/raftcluster")]

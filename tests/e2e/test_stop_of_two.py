@@ -14,8 +14,8 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 @pytest.fixture
-def two(tmp_path: Path) -> Iterator[served.Cluster]:
-    with served.Cluster(tmp_path, 2, served.Downgradable) as cluster:
+def two(tmp_path: Path) -> Iterator[served.ServedCluster]:
+    with served.ServedCluster(tmp_path, 2, served.Downgradable) as cluster:
         cluster.grow()
         eventually(cluster.settled, served.SECONDS)
         yield cluster
@@ -26,7 +26,7 @@ def voters(node: served.Served) -> int:
 
 
 def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
-    two: served.Cluster, monkeypatch: pytest.MonkeyPatch
+    two: served.ServedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = two.nodes
     assert first.stop() == 0
@@ -45,7 +45,7 @@ def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
 
 
 def test_a_host_goes_back_to_release_0_2_gets_its_vote_and_is_not_left_alone(
-    two: served.Cluster, installed: Callable[[str], Path]
+    two: served.ServedCluster, installed: Callable[[str], Path]
 ) -> None:
     first, second = two.nodes
     assert second.stop() == 0

@@ -22,7 +22,7 @@ from raftcluster import testing
 from raftcluster.errors import Rejected
 from tests.support.gateways import SECONDS, Gateway, started
 from tests.support.helpers import eventually, free_ports
-from tests.support.served import Cluster
+from tests.support.served import ServedCluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -31,7 +31,7 @@ CLIENT = b"client.test\x004\x00\x19192.0.2.7\x00"
 
 @pytest.fixture
 def gateway(tmp_path: Path) -> Iterator[Gateway]:
-    with Cluster(tmp_path, 1, Gateway, lab=True) as cluster:
+    with ServedCluster(tmp_path, 1, Gateway, lab=True) as cluster:
         (node,) = cluster.nodes
         assert isinstance(node, Gateway)
         eventually(lambda: node.client.status()["leader"], SECONDS, "it leads")

@@ -15,7 +15,7 @@ from raftcluster.machine import Inspectable, StateMachine
 from tests.support.local_host import LocalHost
 
 
-class Cluster(LocalHost):
+class LeaseHost(LocalHost):
     def __init__(self) -> None:
         super().__init__([LeaseMachine()])
         self.rows = self.tables["lease"]
@@ -31,11 +31,11 @@ class Cluster(LocalHost):
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster()
+def cluster() -> LeaseHost:
+    return LeaseHost()
 
 
-def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
+def test_inspect_accepts_written_rows_only(cluster: LeaseHost) -> None:
     machine = LeaseMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     cluster.acquire()
@@ -46,7 +46,7 @@ def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_a_lease_has_one_holder_until_it_ends_or_is_released(cluster: Cluster) -> None:
+def test_a_lease_has_one_holder_until_it_ends_or_is_released(cluster: LeaseHost) -> None:
     first = cluster.acquire()
     with pytest.raises(Rejected, match=r"job is held by a\.test for 10 s yet") as caught:
         cluster.acquire(node="b")
@@ -67,14 +67,14 @@ def test_a_lease_has_one_holder_until_it_ends_or_is_released(cluster: Cluster) -
     assert cluster.acquire(node="c") > second
 
 
-def test_an_ended_lease_is_not_renewed(cluster: Cluster) -> None:
+def test_an_ended_lease_is_not_renewed(cluster: LeaseHost) -> None:
     token = cluster.acquire()
     cluster.now += 10_000
     with pytest.raises(Rejected, match="not held"):
         cluster.renew(token)
 
 
-def test_a_released_lease_is_kept_for_at_least(cluster: Cluster) -> None:
+def test_a_released_lease_is_kept_for_at_least(cluster: LeaseHost) -> None:
     token = cluster.acquire(term=1_000, at_least=60_000)
     assert cluster.release(token)
     cluster.now += 59_999
@@ -84,7 +84,7 @@ def test_a_released_lease_is_kept_for_at_least(cluster: Cluster) -> None:
     assert cluster.acquire(node="b") > token
 
 
-def test_tokens_grow_after_rows_are_removed(cluster: Cluster) -> None:
+def test_tokens_grow_after_rows_are_removed(cluster: LeaseHost) -> None:
     tokens = []
     for name in ("a", "b", "c", "a"):
         tokens.append(cluster.acquire(name))
@@ -94,7 +94,7 @@ def test_tokens_grow_after_rows_are_removed(cluster: Cluster) -> None:
     assert tokens == sorted(set(tokens))
 
 
-def test_the_number_of_leases_is_limited(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_leases_is_limited(cluster: LeaseHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leases_limits, "LEASES", 3)
     for name in ("a", "b", "c"):
         cluster.acquire(name)
@@ -129,14 +129,14 @@ def test_the_number_of_leases_is_limited(cluster: Cluster, monkeypatch: pytest.M
         ["break", "job"],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: Cluster, command: Any) -> None:
+def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: LeaseHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("lease", command)
     assert not any(cluster.rows.rows.values())
 
 
 @pytest.mark.parametrize("token", [True, 1.0, "1", None, {}, 2, 0, -1])
-def test_other_tokens_are_rejected(cluster: Cluster, token: Any) -> None:
+def test_other_tokens_are_rejected(cluster: LeaseHost, token: Any) -> None:
     assert cluster.acquire() == 1
     assert not cluster.release(token)
     with pytest.raises(Rejected) as caught:
@@ -158,7 +158,7 @@ STEPS = st.lists(
 @given(STEPS)
 def test_against_a_plain_model_on_two_nodes(steps: list[tuple[str, str, int, int]]) -> None:
     """Compare with a model that has the holder and end of each name."""
-    one, other = Cluster(), Cluster()
+    one, other = LeaseHost(), LeaseHost()
     holder: dict[str, tuple[int, int, int]] = {}  # name -> (token, expires, free from)
     tokens = [0]
     for kind, name, which, span in steps:

@@ -16,7 +16,7 @@ import raftcluster
 from raftcluster.internal import failpoints
 from raftcluster.membership.cleanup import MARKER
 from tests.support.crashes import deaths
-from tests.support.crashes.cluster import Cluster, places
+from tests.support.crashes.cluster import CrashingCluster, places
 from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -39,17 +39,17 @@ class Founded:
 
     def __init__(self, directory: Path) -> None:
         self._places = places(directory, NODES)
-        with Cluster(directory, SEED, places=self._places) as cluster:
+        with CrashingCluster(directory, SEED, places=self._places) as cluster:
             cluster.found()
             self.addresses, self._ids = cluster.addresses, cluster.ids
             cluster.crash(range(NODES))
 
-    def copy(self, directory: Path) -> Cluster:
+    def copy(self, directory: Path) -> CrashingCluster:
         """One at a time: it has the same addresses. Its nodes run."""
         made = places(directory, NODES)
         for old, new in zip(self._places, made, strict=True):
             shutil.copytree(old, new, dirs_exist_ok=True)
-        return Cluster(directory, SEED, places=made, addresses=self.addresses)
+        return CrashingCluster(directory, SEED, places=made, addresses=self.addresses)
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +57,7 @@ def founded(tmp_path_factory: pytest.TempPathFactory) -> Founded:
     return Founded(tmp_path_factory.mktemp("founded"))
 
 
-def destroy(cluster: Cluster, victim: int, failpoint: str) -> None:
+def destroy(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """The cluster is destroyed, and the victim dies at the failpoint meanwhile."""
     cluster.start(range(NODES))
     cluster.arm(victim, failpoint)
@@ -65,7 +65,7 @@ def destroy(cluster: Cluster, victim: int, failpoint: str) -> None:
     deaths.dies(cluster, victim)
 
 
-def recorded(cluster: Cluster, number: int) -> list[str]:
+def recorded(cluster: CrashingCluster, number: int) -> list[str]:
     """The ids of the destructions that the node has recorded."""
     events = [each for each in raftcluster.read_events(cluster.path(number)) if each["event"] == "cluster-destroyed"]
     return [str(event["fields"]["event_id"]) for event in events]
@@ -100,7 +100,7 @@ def test_wiping_goes_on_where_it_ended(marked: Path, tmp_path: Path, failpoint: 
     place.mkdir()
     data = place / "data"
     shutil.copytree(marked, data)
-    with Cluster(tmp_path, 0, places=[place], addresses=[("127.0.0.1", 1)]) as cluster:
+    with CrashingCluster(tmp_path, 0, places=[place], addresses=[("127.0.0.1", 1)]) as cluster:
         cluster.launch(0, failpoint)
         assert cluster.bury(0) == -signal.SIGKILL
         keys = sorted(data.rglob("node.key"))

@@ -18,7 +18,7 @@ from raftcluster.internal.version import VERSION
 from tests.rollover.load import Load
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, Patient, Served, retried
+from tests.support.served import SECONDS, Patient, Served, ServedCluster, retried
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -48,7 +48,7 @@ def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return root
 
 
-def upgrade(cluster: Cluster, node: Served, root: Path) -> None:
+def upgrade(cluster: ServedCluster, node: Served, root: Path) -> None:
     node.stop()
     node.code = root
     node.start()
@@ -56,7 +56,7 @@ def upgrade(cluster: Cluster, node: Served, root: Path) -> None:
     eventually(cluster.settled_but_for_load, SECONDS, "the next one")
 
 
-def runs_newer(cluster: Cluster, name: str) -> bool:
+def runs_newer(cluster: ServedCluster, name: str) -> bool:
     return (name, NEWER) in [(row["name"], row["product"]) for row in cluster.nodes[0].client.members.list()]
 
 
@@ -66,7 +66,7 @@ def enabled(node: Served) -> bool:
 
 @pytest.mark.slow
 def test_three_nodes_go_from_one_version_to_the_next_while_mail_comes_in(tmp_path: Path, newer: Path) -> None:
-    with Cluster(tmp_path, 4, Patient) as cluster:
+    with ServedCluster(tmp_path, 4, Patient) as cluster:
         for _ in range(2):
             cluster.grow()
         members = list(cluster.nodes)
@@ -100,7 +100,7 @@ def _refused_to_start(node: Served) -> None:
     node.start()
 
 
-def _refused_to_join(cluster: Cluster) -> None:
+def _refused_to_join(cluster: ServedCluster) -> None:
     """Tests join with this process's version, the older one."""
     with pytest.raises(Rejected, match=f"enabled {FEATURE}") as caught:
         cluster.grow()

@@ -25,7 +25,7 @@ from raftcluster.transport.certificates import Token
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
-from tests.support.cluster_nodes import PRODUCT, SCHEMA, Cluster, Running, port
+from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, Running, port
 from tests.support.helpers import eventually
 from tests.support.hierarchy import Forge
 
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 SECONDS = 60.0
 
 
-def ask(cluster: Cluster, token: Token, number: int, **other: Any) -> Joined:
+def ask(cluster: MembershipCluster, token: Token, number: int, **other: Any) -> Joined:
     where = ("127.0.0.1", port())
     options: dict[str, Any] = {
         "name": f"mx{number}.example.org", "listen": where, "advertise": where, "product": PRODUCT,
@@ -43,7 +43,7 @@ def ask(cluster: Cluster, token: Token, number: int, **other: Any) -> Joined:
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 
 
-def settled(cluster: Cluster, number: int) -> Callable[[], bool]:
+def settled(cluster: MembershipCluster, number: int) -> Callable[[], bool]:
     def is_settled() -> bool:
         view = cluster.view()
         named = () if view.head is None else view.head.content().voters
@@ -54,9 +54,9 @@ def settled(cluster: Cluster, number: int) -> Callable[[], bool]:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[MembershipCluster]:
     """Three voters in one generation, 2: both were invited at once."""
-    made = Cluster(tmp_path)
+    made = MembershipCluster(tmp_path)
     try:
         tokens = {number: made.members.invite(f"mx{number}.example.org") for number in (2, 3)}
         founder = made.nodes[0]
@@ -76,14 +76,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.close()
 
 
-def sleep(cluster: Cluster) -> Path:
+def sleep(cluster: MembershipCluster) -> Path:
     """The last node is down."""
     node = cluster.nodes.pop()
     node.stop()
     return node.path
 
 
-def wake(cluster: Cluster, path: Path) -> Running:
+def wake(cluster: MembershipCluster, path: Path) -> Running:
     """It is up again: with the tables of before, until somebody links with it."""
     node = Running(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
@@ -91,7 +91,7 @@ def wake(cluster: Cluster, path: Path) -> Running:
     return node.start()
 
 
-def rotated(cluster: Cluster, *, exclude: list[str] | None = None) -> int:
+def rotated(cluster: MembershipCluster, *, exclude: list[str] | None = None) -> int:
     number = cluster.certs.rotate(exclude=exclude or [])
     cluster.certs.wait(number, seconds=SECONDS)
     eventually(lambda: cluster.view().pending is None)
@@ -99,7 +99,7 @@ def rotated(cluster: Cluster, *, exclude: list[str] | None = None) -> int:
 
 
 @pytest.mark.usefixtures("impatient")
-def test_asleep_during_three_generations_and_back_without_a_token(cluster: Cluster) -> None:
+def test_asleep_during_three_generations_and_back_without_a_token(cluster: MembershipCluster) -> None:
     frozen = cluster.view()
     path = sleep(cluster)
     node = Running(path, cluster.engine)
@@ -117,7 +117,7 @@ def test_asleep_during_three_generations_and_back_without_a_token(cluster: Clust
     assert verify(path).problems == []
 
 
-def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: Cluster) -> None:
+def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: MembershipCluster) -> None:
     path = sleep(cluster)
     rotated(cluster, exclude=["mx3.example.org"])
     cluster.engine.now += MAX_ASLEEP_MS + 1
@@ -127,7 +127,7 @@ def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: C
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_node_removed_while_down_learns_of_its_removal(cluster: Cluster) -> None:
+def test_a_node_removed_while_down_learns_of_its_removal(cluster: MembershipCluster) -> None:
     path = sleep(cluster)
     node = Running(path, cluster.engine)
     node.host.freeze(lambda: False)
@@ -139,7 +139,9 @@ def test_a_node_removed_while_down_learns_of_its_removal(cluster: Cluster) -> No
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_its_request(cluster: Cluster) -> None:
+def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_its_request(
+    cluster: MembershipCluster,
+) -> None:
     """The node's own tables say that it owes a certificate request, and proposing one needs a quorum.
 
     Without a quorum it used to never get as far as asking what it had missed. The simulation found this with seed 1 of
@@ -169,7 +171,7 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
 
 
 @pytest.mark.usefixtures("impatient")
-def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_other(cluster: Cluster) -> None:
+def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_other(cluster: MembershipCluster) -> None:
     for number in (4, 5):
         ask(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
         cluster.add(cluster.folder / f"mx{number}").start()
@@ -191,7 +193,7 @@ def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_oth
 
 @pytest.mark.usefixtures("impatient")
 def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture
+    cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = Running(sleep(cluster), cluster.engine)
     node.host.freeze(lambda: False)
@@ -208,7 +210,7 @@ def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster: Cluster) -> None:
+def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster: MembershipCluster) -> None:
     node = Running(sleep(cluster), cluster.engine)
     for _ in range(2):  # all are down, and somebody has the address of one of them
         sleep(cluster)
@@ -233,7 +235,7 @@ def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster:
 
 
 @pytest.mark.usefixtures("impatient")
-def test_down_between_trust_and_retire_it_comes_back_without_anything_being_decided(cluster: Cluster) -> None:
+def test_down_between_trust_and_retire_it_comes_back_without_anything_being_decided(cluster: MembershipCluster) -> None:
     third = cluster.nodes[2]
     third.reconciler.close()
     number = cluster.certs.rotate()
@@ -257,7 +259,7 @@ def test_down_between_trust_and_retire_it_comes_back_without_anything_being_deci
     assert cluster.view().newest == begun
 
 
-def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: Cluster) -> None:
+def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: MembershipCluster) -> None:
     path = sleep(cluster)
     number = cluster.certs.rotate()
     eventually(lambda: len(cluster.view().pending.requests) == 2, SECONDS)  # type: ignore[union-attr]
@@ -271,7 +273,7 @@ def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: Cluster
     eventually(settled(cluster, 2), SECONDS, "nothing has changed")
 
 
-def test_abort_on_demand(cluster: Cluster) -> None:
+def test_abort_on_demand(cluster: MembershipCluster) -> None:
     sleep(cluster)
     number = cluster.certs.rotate()
     assert cluster.certs.abort() == number
@@ -280,7 +282,7 @@ def test_abort_on_demand(cluster: Cluster) -> None:
     assert caught.value.code == "not-under-way" and cluster.certs.show().generation == 2
 
 
-def test_a_token_outlives_the_generations_that_come_after_it(cluster: Cluster) -> None:
+def test_a_token_outlives_the_generations_that_come_after_it(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx4.example.org")
     for _ in range(2):
         rotated(cluster)
@@ -292,7 +294,7 @@ def test_a_token_outlives_the_generations_that_come_after_it(cluster: Cluster) -
 
 
 def test_a_disk_that_is_full_between_key_and_certificate_holds_up_only_its_node(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = cluster.nodes[1]
     full = threading.Event()
@@ -316,7 +318,7 @@ def test_a_disk_that_is_full_between_key_and_certificate_holds_up_only_its_node(
     assert node.reconciler.troubles() == {} and verify(node.path).problems == []
 
 
-def test_a_minority_never_mints(cluster: Cluster) -> None:
+def test_a_minority_never_mints(cluster: MembershipCluster) -> None:
     cluster.engine.failure = Unavailable("no quorum")
     for call in (lambda: cluster.members.invite("mx4.example.org"), cluster.certs.rotate):
         with pytest.raises(Unavailable):
@@ -325,7 +327,7 @@ def test_a_minority_never_mints(cluster: Cluster) -> None:
     assert cluster.view().pending is None and cluster.view().newest == 2
 
 
-def test_a_join_through_files(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_join_through_files(cluster: MembershipCluster, tmp_path: Path) -> None:
     path, file, folder = tmp_path / "mx4", tmp_path / "request", tmp_path / "bundle"
     where = ("127.0.0.1", port())
     made = write_request(
@@ -356,7 +358,7 @@ def test_a_join_through_files(cluster: Cluster, tmp_path: Path) -> None:
         import_bundle(path, folder)
 
 
-def test_a_request_file_that_is_none(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_request_file_that_is_none(cluster: MembershipCluster, tmp_path: Path) -> None:
     where = ("127.0.0.1", port())
     file = tmp_path / "request"
     write_request(
@@ -369,7 +371,7 @@ def test_a_request_file_that_is_none(cluster: Cluster, tmp_path: Path) -> None:
     assert cluster.view().pending is None and len(cluster.tokens.list()) == 2, "no invitation either"
 
 
-def test_verify_finds_what_is_wrong(cluster: Cluster) -> None:
+def test_verify_finds_what_is_wrong(cluster: MembershipCluster) -> None:
     number, node = rotated(cluster), cluster.nodes[1]
     eventually(lambda: cluster.settled(number), SECONDS, "each has done its part")
     node.reconciler.close()  # else it may keep the chain again, that is damaged below
@@ -396,7 +398,7 @@ def test_verify_finds_what_is_wrong(cluster: Cluster) -> None:
         verify(cluster.folder)
 
 
-def test_one_endorsement_per_number_also_after_a_restart(cluster: Cluster) -> None:
+def test_one_endorsement_per_number_also_after_a_restart(cluster: MembershipCluster) -> None:
     node = cluster.nodes[0]
     first = node.keystore.endorse(1_000, b"a" * 32, 2)
     again = Keystore(node.directory, node.cluster_id, node.id)
@@ -407,11 +409,11 @@ def test_one_endorsement_per_number_also_after_a_restart(cluster: Cluster) -> No
         assert caught.value.code == "endorsed-another"
 
 
-def test_two_clusters_on_one_host_refuse_each_other_in_words(cluster: Cluster, tmp_path: Path) -> None:
+def test_two_clusters_on_one_host_refuse_each_other_in_words(cluster: MembershipCluster, tmp_path: Path) -> None:
     """The port of a member that is down is taken by another cluster's node."""
     path = sleep(cluster)
     taken = cluster.members.get("mx3.example.org")
-    other = Cluster(tmp_path / "other", address=(taken.host, taken.port))
+    other = MembershipCluster(tmp_path / "other", address=(taken.host, taken.port))
     try:
         dialler = max(cluster.nodes, key=lambda node: node.id)
         wrong = [node for node in cluster.nodes if node.id > taken.node_id] or [dialler]

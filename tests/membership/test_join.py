@@ -26,26 +26,26 @@ from raftcluster.membership.records import SCHEMA as RECORDS
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.connect import dial_rooted
-from tests.support.cluster_nodes import PRODUCT, SCHEMA, Cluster, Running, port
+from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, Running, port
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def commands(cluster: Cluster) -> int:
+def commands(cluster: MembershipCluster) -> int:
     """How many there were, but for what members report of themselves, whenever it is."""
     said = cluster.engine.commands
     return sum(not (each[0] == "attributed" and each[2][0] == "report") for each in said)
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path)
+def cluster(tmp_path: Path) -> Iterator[MembershipCluster]:
+    made = MembershipCluster(tmp_path)
     yield made
     made.close()
 
 
-def ask(cluster: Cluster, token: Token, number: int = 2, **other: Any) -> Joined:
+def ask(cluster: MembershipCluster, token: Token, number: int = 2, **other: Any) -> Joined:
     where = ("127.0.0.1", port())
     schema = other.pop("schema", SCHEMA)
     options: dict[str, Any] = {
@@ -58,7 +58,7 @@ def ask(cluster: Cluster, token: Token, number: int = 2, **other: Any) -> Joined
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 
 
-def refused(cluster: Cluster, token: Token, **other: Any) -> Rejected:
+def refused(cluster: MembershipCluster, token: Token, **other: Any) -> Rejected:
     with pytest.raises(Rejected) as caught:
         ask(cluster, token, **other)
     view = cluster.view()
@@ -74,7 +74,7 @@ def only_replaced(one: Running, other: Running) -> bool:
     return 0 < max(len(here), len(there)) <= (here + there).count("replaced by a newer link")
 
 
-def test_growing_to_three_then_renewing_while_the_links_stay(cluster: Cluster) -> None:
+def test_growing_to_three_then_renewing_while_the_links_stay(cluster: MembershipCluster) -> None:
     for number in (2, 3):
         said: list[str] = []
         token = cluster.members.invite(f"mx{number}.example.org")
@@ -99,7 +99,9 @@ def test_growing_to_three_then_renewing_while_the_links_stay(cluster: Cluster) -
         assert node.keystore.root_keys() == [], "no file matches a root"
 
 
-def test_no_secret_is_replicated_or_written_elsewhere(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_secret_is_replicated_or_written_elsewhere(
+    cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("DEBUG")
     token = cluster.members.invite("mx2.example.org")
     ask(cluster, token)
@@ -119,7 +121,7 @@ def test_no_secret_is_replicated_or_written_elsewhere(cluster: Cluster, caplog: 
     assert len(keys) == 2 and all(oct(key.stat().st_mode)[-3:] == "600" for key in keys)
 
 
-def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: Cluster) -> None:
+def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     other = Token(token.id, token.secret, secrets.token_bytes(32))
     error = refused(cluster, other)
@@ -127,9 +129,9 @@ def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: Cluster
     assert other.root_hash.hex() in str(error) and token.root_hash.hex() in str(error), "both are shown"
 
 
-def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: Cluster) -> None:
+def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
     cluster.members.invite("mx2.example.org")
-    other = Cluster(cluster.folder / "other")
+    other = MembershipCluster(cluster.folder / "other")
     try:
         token = other.members.invite("mx2.example.org")
         before = [commands(each) for each in (cluster, other)]
@@ -144,7 +146,7 @@ def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: Clust
 class Asker:
     """A joiner's messages, built by hand so that an attacker can change or repeat them."""
 
-    def __init__(self, cluster: Cluster, token: Token) -> None:
+    def __init__(self, cluster: MembershipCluster, token: Token) -> None:
         self.cluster, self.token = cluster, token
         with DataDirectory.create(cluster.folder / "asker") as directory:
             self.request = Keystore(directory, "", "asker").request(UNNUMBERED)
@@ -178,7 +180,9 @@ class Asker:
             stream.close()
 
 
-def test_a_request_is_worth_nothing_on_another_connection_or_changed(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_request_is_worth_nothing_on_another_connection_or_changed(
+    cluster: MembershipCluster, tmp_path: Path
+) -> None:
     asker = Asker(cluster, cluster.members.invite("mx2.example.org"))
     founder = cluster.nodes[0]
     said, answer = asker.ask(product="gateway/1")
@@ -208,7 +212,7 @@ def test_a_request_is_worth_nothing_on_another_connection_or_changed(cluster: Cl
     assert asker.ask(said)[1]["refused"] == "token-proof", "also what was let in cannot be repeated by who has heard it"
 
 
-def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cluster: Cluster) -> None:
+def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cluster: MembershipCluster) -> None:
     cluster.nodes[0].host.lagging = True
     asker = Asker(cluster, cluster.members.invite("mx2.example.org"))
     _, answer = asker.ask()
@@ -228,13 +232,13 @@ def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cl
     assert renewed.reason == "mx2.example.org removed: a generation without it"
 
 
-def test_a_token_that_the_cluster_does_not_know_or_with_another_secret(cluster: Cluster) -> None:
+def test_a_token_that_the_cluster_does_not_know_or_with_another_secret(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     assert refused(cluster, Token("0" * 16, token.secret, token.root_hash)).code == "token-unknown"
     assert refused(cluster, Token(token.id, secrets.token_bytes(16), token.root_hash)).code == "token-proof"
 
 
-def test_a_token_lets_in_whom_it_names_until_it_expires_or_is_revoked(cluster: Cluster) -> None:
+def test_a_token_lets_in_whom_it_names_until_it_expires_or_is_revoked(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org", ttl_s=60)
     assert refused(cluster, token, name="mx3.example.org").code == "token-name"
     cluster.engine.now += 60_000
@@ -245,7 +249,7 @@ def test_a_token_lets_in_whom_it_names_until_it_expires_or_is_revoked(cluster: C
     assert {each.token_id: each.revoked for each in cluster.tokens.list()}[token.id]
 
 
-def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: Cluster) -> None:
+def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     first = ask(cluster, token)
     node = cluster.folder / "mx2"
@@ -259,7 +263,7 @@ def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: 
     assert first.node_id in cluster.view().live() and len(cluster.view().live()) == 2
 
 
-def test_a_joiner_that_was_interrupted_asks_again(cluster: Cluster) -> None:
+def test_a_joiner_that_was_interrupted_asks_again(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     (founder,) = cluster.nodes
     founder.reconciler.close()
@@ -277,7 +281,9 @@ def test_a_joiner_that_was_interrupted_asks_again(cluster: Cluster) -> None:
     eventually(lambda: cluster.settled(2), what="generation 2")
 
 
-def test_a_joiner_follows_a_member_that_switches_generations_between_two_connections(cluster: Cluster) -> None:
+def test_a_joiner_follows_a_member_that_switches_generations_between_two_connections(
+    cluster: MembershipCluster,
+) -> None:
     def rotate(text: str) -> None:
         if text == "the root matches the token":
             number = cluster.certs.rotate()
@@ -287,7 +293,7 @@ def test_a_joiner_follows_a_member_that_switches_generations_between_two_connect
     assert ask(cluster, cluster.members.invite("mx2.example.org"), progress=rotate).generation == 3
 
 
-def test_a_full_disk_between_bundle_and_node(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_between_bundle_and_node(cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     token = cluster.members.invite("mx2.example.org")
 
     def full(*_: Any) -> None:
@@ -311,7 +317,7 @@ def test_a_full_disk_between_bundle_and_node(cluster: Cluster, monkeypatch: pyte
     ],
 )
 def test_another_product_or_other_tables(
-    cluster: Cluster, other: dict[str, Any], reason: str, texts: tuple[str, ...]
+    cluster: MembershipCluster, other: dict[str, Any], reason: str, texts: tuple[str, ...]
 ) -> None:
     token = cluster.members.invite("mx2.example.org")
     error = refused(cluster, token, **other)
@@ -319,13 +325,13 @@ def test_another_product_or_other_tables(
     assert all(text in str(error) for text in texts)
 
 
-def test_another_trust_realm(cluster: Cluster) -> None:
+def test_another_trust_realm(cluster: MembershipCluster) -> None:
     error = refused(cluster, cluster.members.invite("mx2.example.org"), realm="dns:example.org")
     assert error.code == "incompatible"
     assert "dns:example.org" in str(error) and "standalone" in str(error)
 
 
-def test_a_clock_that_is_off(cluster: Cluster) -> None:
+def test_a_clock_that_is_off(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     for skew_s in (-6.0, 6.0):
         error = refused(cluster, token, clock=lambda skew_s=skew_s: time.time() + skew_s)
@@ -334,7 +340,7 @@ def test_a_clock_that_is_off(cluster: Cluster) -> None:
     assert ask(cluster, token, clock=lambda: time.time() + 3.0).generation == 2
 
 
-def test_garbage_is_refused_in_words(cluster: Cluster) -> None:
+def test_garbage_is_refused_in_words(cluster: MembershipCluster) -> None:
     active = cluster.view().active
     assert active is not None
     rubbish: list[Any] = [
@@ -357,7 +363,9 @@ def test_garbage_is_refused_in_words(cluster: Cluster) -> None:
     assert len(cluster.view().members) == 1
 
 
-def test_a_request_that_is_no_request_never_reaches_the_log(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_request_that_is_no_request_never_reaches_the_log(
+    cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     token = cluster.members.invite("mx2.example.org")
     monkeypatch.setattr("raftcluster.membership.joining.join.Keystore.request", lambda *_: b"-----BEGIN nonsense")
     monkeypatch.setattr("raftcluster.membership.joining.join_protocol.request_hash", lambda request: b"h" * 32)
@@ -366,7 +374,7 @@ def test_a_request_that_is_no_request_never_reaches_the_log(cluster: Cluster, mo
     assert "request" in str(error) and commands(cluster) == before
 
 
-def test_two_invited_hosts_at_once(cluster: Cluster) -> None:
+def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
     first, second = (cluster.members.invite(f"mx{number}.example.org") for number in (2, 3))
     cluster.engine.failure = Unavailable("no quorum")
     outcome: dict[int, Any] = {}
@@ -389,7 +397,7 @@ def test_two_invited_hosts_at_once(cluster: Cluster) -> None:
     assert {joined.generation for joined in outcome.values()} == {2}, "one generation for both"
 
 
-def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluster: Cluster) -> None:
+def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluster: MembershipCluster) -> None:
     ask(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
     eventually(lambda: cluster.settled(2), what="generation 2")
@@ -401,7 +409,7 @@ def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluste
     assert second.removed.wait(60), "it knows"
 
 
-def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(cluster: Cluster) -> None:
+def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(cluster: MembershipCluster) -> None:
     """Every phase, with real files: whoever stops is opened again from its directory."""
     ask(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
@@ -422,7 +430,7 @@ def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(c
 
 
 def test_a_node_that_closes_waits_for_no_commit_that_does_not_come(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[Any] = []
     (founder,) = cluster.nodes
@@ -433,7 +441,7 @@ def test_a_node_that_closes_waits_for_no_commit_that_does_not_come(
     assert len(asked) == 1, "and nothing behind it"
 
 
-def reached(cluster: Cluster, number: int, phase: str) -> bool:
+def reached(cluster: MembershipCluster, number: int, phase: str) -> bool:
     """Whether the generation is in that phase, or past it."""
     pending, order = cluster.view().pending, ["collect", "trust", "switch"]
     return pending is None or (pending.number == number and order.index(pending.phase) >= order.index(phase))

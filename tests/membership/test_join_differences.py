@@ -24,24 +24,24 @@ from raftcluster.transport.certificates import Token
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import FEATURES, all_machines
-from tests.support.served import PRODUCT, SECONDS, Cluster
+from tests.support.served import PRODUCT, SECONDS, ServedCluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("served"), 1) as one:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedCluster]:
+    with ServedCluster(tmp_path_factory.mktemp("served"), 1) as one:
         eventually(one.settled, SECONDS)
         yield one
 
 
-def standing(cluster: Cluster) -> Any:
+def standing(cluster: ServedCluster) -> Any:
     client = cluster.nodes[0].client
     return [row["name"] for row in client.members.list()], client.certs.show()["generation"]
 
 
-def joiner(cluster: Cluster, path: Path, token: str, **other: Any) -> partial[Any]:
+def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> partial[Any]:
     """A call that joins, with something else than what the cluster has."""
     where = ("127.0.0.1", free_ports(1)[0])
     schema = other.pop("schema", {each.name: each.schema for each in all_machines()})
@@ -87,7 +87,7 @@ def joiner(cluster: Cluster, path: Path, token: str, **other: Any) -> partial[An
     ids=["product", "protocol", "machines", "machine's version", "schema", "realm"],
 )
 def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
-    cluster: Cluster,
+    cluster: ServedCluster,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     other: dict[str, Any],
@@ -125,7 +125,7 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
     ],
     ids=["product", "realm", "machines"],
 )  # fmt: skip
-def test_through_files_as_well(cluster: Cluster, tmp_path: Path, other: dict[str, Any], said: list[str]) -> None:
+def test_through_files_as_well(cluster: ServedCluster, tmp_path: Path, other: dict[str, Any], said: list[str]) -> None:
     where, file = ("127.0.0.1", free_ports(1)[0]), tmp_path / "request"
     before, tokens = standing(cluster), cluster.nodes[0].client.tokens.list()
     options: dict[str, Any] = {"product": PRODUCT, "machines": {each.name: each.schema for each in all_machines()}}
@@ -139,7 +139,7 @@ def test_through_files_as_well(cluster: Cluster, tmp_path: Path, other: dict[str
 
 def test_what_is_allowed_may_join_with_the_token_that_was_refused(tmp_path: Path) -> None:
     """Another version of the same product, which was another product by mistake first."""
-    with Cluster(tmp_path, 1) as cluster:
+    with ServedCluster(tmp_path, 1) as cluster:
         eventually(cluster.settled, SECONDS)
         path, token = tmp_path / "other", str(cluster.nodes[0].client.members.invite("mx2")["token"])
         with pytest.raises(LinkRefused):

@@ -20,7 +20,7 @@ from raftcluster.mail.report import extension as report_extension
 from raftcluster.server.web import routes
 from tests.support.helpers import memory
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Cluster
+from tests.support.served import ServedCluster
 from tests.support.web_client import WebClient
 
 ENTRIES = 50_000
@@ -58,7 +58,7 @@ def scrape(web: WebClient, pause: float, done: threading.Event) -> None:
 def main() -> None:
     if "--cached" not in sys.argv:
         routes.WEB_STATUS_SECONDS = routes.WEB_OVERVIEW_SECONDS = report_extension.WEB_REPORT_SECONDS = 0
-    with tempfile.TemporaryDirectory(dir=memory()) as folder, Cluster(Path(folder), 3) as cluster:
+    with tempfile.TemporaryDirectory(dir=memory()) as folder, ServedCluster(Path(folder), 3) as cluster:
         cluster.grow()
         third = cluster.coming()
         third.join(cluster.nodes[0])

@@ -24,7 +24,7 @@ from tests.monitoring import chromium
 from tests.monitoring.chromium import MARKUP, assert_accessible, expect
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Cluster, Served
+from tests.support.served import Served, ServedCluster
 from tests.support.smtp_server import SmtpServer
 from tests.support.web_client import WebClient, WebServed, hold
 
@@ -51,8 +51,8 @@ def smtp() -> Iterator[SmtpServer]:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("desk"), 3, MailHost) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer) -> Iterator[ServedCluster]:
+    with ServedCluster(tmp_path_factory.mktemp("desk"), 3, MailHost) as cluster:
         log_old_deferral(cluster.nodes[0], sender="office@notary.example", recipient="ann@example.org")
         cluster.grow()
         cluster.grow()
@@ -102,7 +102,9 @@ def search(page: Page, web: WebClient, address: str, held: int, waiting: int) ->
     return lists
 
 
-def test_markup_stays_text_and_one_key_acts(page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer) -> None:
+def test_markup_stays_text_and_one_key_acts(
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
+) -> None:
     _, second, third = cluster.nodes
     mail = {"sender": f"{MARKUP}@example.net", "recipient": "kim@example.org"}
     assert ask(second, **mail).startswith("DEFER")
@@ -135,7 +137,7 @@ def test_markup_stays_text_and_one_key_acts(page: Page, web: WebClient, cluster:
     assert_accessible(page)
 
 
-def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -> None:
+def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path) -> None:
     first, second, third = cluster.nodes
     ann = ["ann@example.org"]
     supplier = "Supplier Ltd <billing@supplier.example>"
@@ -174,7 +176,7 @@ def test_picture(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -
 
 
 def test_the_page_opens_on_the_newest_and_releases_many(
-    page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
 ) -> None:
     port = cluster.nodes[0].lmtp
     hold(port, "a@example.net", ["mo@example.org"], "Rota: infected", mark="X-Virus-Status: Infected (Test)")
@@ -211,7 +213,7 @@ def test_the_page_opens_on_the_newest_and_releases_many(
     assert_accessible(page)
 
 
-def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: Cluster, smtp: SmtpServer) -> None:
+def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer) -> None:
     hold(cluster.nodes[0].lmtp, "all@staff.example", [f"staff{n}@example.org" for n in range(3)], "To all")
     sign_in(page, web, "ann")
     search(page, web, "staff.example", 3, 0)
@@ -226,7 +228,7 @@ def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: Clus
     assert len(smtp.taken) == before + 1
 
 
-def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     """A search that takes seconds needs very many mails, so the node's first answer is made an unfinished one."""
     sign_in(page, web, "ann")
     expect(page.locator("#held-mails-note")).not_to_contain_text("Searching")
@@ -244,7 +246,9 @@ def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: C
     expect(page.get_by_role("progressbar")).to_have_count(0)
 
 
-def test_words_are_found_and_the_page_says_what_it_has_left_out(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_words_are_found_and_the_page_says_what_it_has_left_out(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
     first = cluster.nodes[0]
     hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")
     sign_in(page, web, "ann")
@@ -255,7 +259,7 @@ def test_words_are_found_and_the_page_says_what_it_has_left_out(page: Page, web:
     expect(page.locator("#waiting-gaps")).to_contain_text("The subject was not searched")
 
 
-def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     """Only a large greylist is searched in several parts, so the node's first answer is made an unfinished one."""
     ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
     sign_in(page, web, "ann")
@@ -275,7 +279,7 @@ def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cl
     expect(page.locator("#waiting-gaps")).not_to_contain_text("may still be missing")
 
 
-def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     with PolicyClient(cluster.nodes[0].policy) as postfix:
         for n in range(300):
             postfix.ask(sender="list@many.example", recipient=f"user{n}@example.org")
@@ -287,7 +291,7 @@ def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: Cluster
     expect(page.locator("#held-mails-note")).to_have_text("None found.")
 
 
-def test_failures_are_put_in_plain_words(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_failures_are_put_in_plain_words(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first, second, third = cluster.nodes
     hold(first.lmtp, "a@example.net", ["lee@example.org"], "")
     sign_in(page, web, "ann")

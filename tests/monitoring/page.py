@@ -12,7 +12,7 @@ from tests.monitoring.chromium import MARKUP, assert_accessible, expect
 from tests.support.clusters import joined
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Cluster, Served
+from tests.support.served import Served, ServedCluster
 from tests.support.web_client import WebClient
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ browser = chromium.browser
 page = chromium.page
 
 
-def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     def tab(times: int) -> None:
         for _ in range(times):
             page.keyboard.press("Tab")
@@ -77,7 +77,9 @@ def test_the_page_is_small(page: Page, web: WebClient) -> None:
     assert size < 150_000
 
 
-def test_observers_share_a_card_and_are_no_threat(page: Page, web: WebClient, cluster: Cluster, tmp_path: Path) -> None:
+def test_observers_share_a_card_and_are_no_threat(
+    page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path
+) -> None:
     first = cluster.nodes[0]
     observer = Served("web1", tmp_path, *free_ports(2))
     token = str(first.client.members.invite("web1", observer=True)["token"])
@@ -98,7 +100,7 @@ def test_observers_share_a_card_and_are_no_threat(page: Page, web: WebClient, cl
     eventually(cluster.settled)
 
 
-def test_members_fail_and_return(page: Page, web: WebClient, cluster: Cluster) -> None:
+def test_members_fail_and_return(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first, second, third = cluster.nodes
     page.goto(f"{web.url}#token={web.token}")
     summary = page.locator("#summary")

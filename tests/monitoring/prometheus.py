@@ -18,7 +18,7 @@ from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Cluster
+from tests.support.served import ServedCluster
 from tests.support.web_client import WebClient
 
 RULES = "raftcluster.rules.yml"
@@ -69,7 +69,7 @@ def test_metrics_follow_the_conventions(web: WebClient) -> None:
     promtool("check", "metrics", given=web.get("/metrics", web.token)[1])
 
 
-def test_prometheus_scrapes_alerts_and_has_data_for_each_panel(cluster: Cluster, tmp_path: Path) -> None:
+def test_prometheus_scrapes_alerts_and_has_data_for_each_panel(cluster: ServedCluster, tmp_path: Path) -> None:
     def query(expression: str) -> Any:
         with suppress(ConnectionError), closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
             connection.request("GET", f"/api/v1/query?{urlencode({'query': expression})}")

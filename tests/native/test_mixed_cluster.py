@@ -8,7 +8,7 @@ import pytest
 from raftcluster import native
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
-from tests.support.served import SECONDS, Cluster, Served
+from tests.support.served import SECONDS, Served, ServedCluster
 
 
 def ask(node):
@@ -30,7 +30,7 @@ def test_they_have_equal_tables_also_after_a_restart_the_other_way(in_c, tmp_pat
         def command(self):
             return ["env", f"{native.VARIABLE}={'on' if self.name in in_c else 'off'}", *super().command()]
 
-    with Cluster(tmp_path, 3, Mixed) as cluster, ThreadPoolExecutor() as pool:
+    with ServedCluster(tmp_path, 3, Mixed) as cluster, ThreadPoolExecutor() as pool:
         cluster.grow()
         last = cluster.grow()
         eventually(cluster.settled, SECONDS, "one generation")

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.crashes import deaths
-from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, Cluster, Refused, places
+from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, CrashingCluster, Refused, places
 from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -33,13 +33,13 @@ class Case(NamedTuple):
     """One crash: where, at what work, and who dies."""
 
     name: str
-    work: Callable[[Cluster, int, str], int | None]
+    work: Callable[[CrashingCluster, int, str], int | None]
     """Has the victim die: (cluster, victim, failpoint); who still owes an answer."""
     leads: bool
     """Whether the victim is the leader."""
 
 
-def rotate(cluster: Cluster, victim: int, failpoint: str) -> None:
+def rotate(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A new certificate hierarchy, which is complete in the end."""
     generation = cluster.ask(victim, "generation")
     owing = deaths.rotate(cluster, victim, failpoint)
@@ -50,14 +50,14 @@ def rotate(cluster: Cluster, victim: int, failpoint: str) -> None:
     rotated(cluster, generation)
 
 
-def rotated(cluster: Cluster, generation: int) -> None:
+def rotated(cluster: CrashingCluster, generation: int) -> None:
     eventually(
         lambda: cluster.settled() and cluster.ask(0, "generation") > generation, ANSWER_SECONDS, "a new generation"
     )
     assert [cluster.ask(number, "root_keys") for number in cluster.nodes] == [[]] * NODES
 
 
-def mint(cluster: Cluster, victim: int, failpoint: str) -> None:
+def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """The victim's minting child dies, again and again; the victim does not."""
     generation = cluster.ask(victim, "generation")
     assert cluster.ask(victim, "arm", failpoint, 1) == "armed"
@@ -72,7 +72,7 @@ def mint(cluster: Cluster, victim: int, failpoint: str) -> None:
     rotated(cluster, generation)
 
 
-def remove(cluster: Cluster, victim: int, failpoint: str) -> None:
+def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A member is removed; afterwards its host joins as a new one."""
     cluster.stop()
     leader = cluster.leader()
@@ -88,7 +88,7 @@ def remove(cluster: Cluster, victim: int, failpoint: str) -> None:
     eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
 
 
-def out(cluster: Cluster, gone: int, asked: int) -> None:
+def out(cluster: CrashingCluster, gone: int, asked: int) -> None:
     """It is removed, if it is not yet, and its directory is empty."""
 
     def removed() -> bool:
@@ -105,7 +105,7 @@ def out(cluster: Cluster, gone: int, asked: int) -> None:
     shutil.rmtree(cluster.path(gone))
 
 
-def make_room(cluster: Cluster, victim: int) -> int:
+def make_room(cluster: CrashingCluster, victim: int) -> int:
     """Another one than the victim is removed, so that its host can join as a new one; its number."""
     cluster.stop()
     leader = cluster.leader()
@@ -114,7 +114,7 @@ def make_room(cluster: Cluster, victim: int) -> int:
     return gone
 
 
-def join(cluster: Cluster, victim: int, failpoint: str) -> None:
+def join(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A host joins."""
     new = make_room(cluster, victim)
     cluster.arm(victim, failpoint)
@@ -126,7 +126,7 @@ def join(cluster: Cluster, victim: int, failpoint: str) -> None:
     eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
 
 
-def promote(cluster: Cluster, victim: int, failpoint: str) -> None:
+def promote(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A new member becomes a voter."""
     new = make_room(cluster, victim)
     cluster.ask_to_join(new, victim)()
@@ -175,21 +175,21 @@ class Clusters:
     def __init__(self, directories: Callable[[], Path]) -> None:
         self._directories = directories
         self._running = ExitStack()
-        self._free: Cluster | None = None
+        self._free: CrashingCluster | None = None
 
-    def take(self) -> Cluster:
+    def take(self) -> CrashingCluster:
         """Whoever takes it gives it back when all is well with it."""
         if self._free is None:
             self.close()
             directory = self._directories()
-            made = Cluster(directory, SEED, places=places(directory, NODES), options=SMALL)
+            made = CrashingCluster(directory, SEED, places=places(directory, NODES), options=SMALL)
             made = self._running.enter_context(made)
             made.found()
             return made
         taken, self._free = self._free, None
         return taken
 
-    def give_back(self, cluster: Cluster) -> None:
+    def give_back(self, cluster: CrashingCluster) -> None:
         self._free = cluster
 
     def close(self) -> None:

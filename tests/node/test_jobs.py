@@ -83,7 +83,7 @@ def judges_soon(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(f"raftcluster.{name}", seconds)
 
 
-class Site:
+class NodeWithJobs:
     """A node that has every job, and the clients that give it work."""
 
     def __init__(self, folder: Path, running: ExitStack) -> None:
@@ -168,13 +168,13 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[NodeWithJobs]:
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))  # There is no main.cf, so the Postfix of this host is left out.
     with ExitStack() as running:
-        yield Site(tmp_path, running)
+        yield NodeWithJobs(tmp_path, running)
 
 
-def show_and_recover(site: Site, words: Mapping[Place, str], fault: Callable[[threading.Event], None]) -> None:
+def show_and_recover(site: NodeWithJobs, words: Mapping[Place, str], fault: Callable[[threading.Event], None]) -> None:
     """Have `fault` precede each of these functions, until the health has the words of each, and then end it."""
     is_over = threading.Event()
 
@@ -199,7 +199,7 @@ def show_and_recover(site: Site, words: Mapping[Place, str], fault: Callable[[th
         eventually(lambda: site.health().level == "ok", what="the recovery")
 
 
-def test_jobs_that_fail_with_an_unknown_exception(site: Site) -> None:
+def test_jobs_that_fail_with_an_unknown_exception(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedError
 
@@ -216,7 +216,7 @@ def test_jobs_that_fail_with_an_unknown_exception(site: Site) -> None:
     show_and_recover(site, words, fail)
 
 
-def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: Site) -> None:
+def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedLibraryError("it is planted")
 
@@ -237,7 +237,7 @@ def hang(is_over: threading.Event) -> None:
     is_over.wait()
 
 
-def test_jobs_that_hang(site: Site) -> None:
+def test_jobs_that_hang(site: NodeWithJobs) -> None:
     words = {
         POLICY: "checks of Postfix are not decided: a step has not advanced",
         WORKERS: "calls on the workers socket are not answered: a step has not advanced",
@@ -251,7 +251,7 @@ def test_jobs_that_hang(site: Site) -> None:
     show_and_recover(site, words, hang)
 
 
-def test_jobs_that_hang_at_an_earlier_step(site: Site) -> None:
+def test_jobs_that_hang_at_an_earlier_step(site: NodeWithJobs) -> None:
     words = {
         RECEIVING: "the quarantine takes no mail: a step has not advanced",
         AUDIT: "changes are not recorded as events: a step has not advanced",
@@ -259,7 +259,7 @@ def test_jobs_that_hang_at_an_earlier_step(site: Site) -> None:
     show_and_recover(site, words, hang)
 
 
-def test_verdicts_that_do_not_reach_the_mail_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verdicts_that_do_not_reach_the_mail_log(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise PlantedError
 
@@ -270,7 +270,7 @@ def test_verdicts_that_do_not_reach_the_mail_log(site: Site, monkeypatch: pytest
         eventually(lambda: site.health().level == "ok")
 
 
-def test_events_are_written_when_their_file_works_again(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_are_written_when_their_file_works_again(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise PermissionError(13, "Permission denied")
 
@@ -283,7 +283,7 @@ def test_events_are_written_when_their_file_works_again(site: Site, monkeypatch:
     assert sum("only/change" in each["message"] for each in raftcluster.read_events(site.folder / "mx1")) == 1
 
 
-def test_bad_input_and_a_slow_backup_raise_no_alarm(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bad_input_and_a_slow_backup_raise_no_alarm(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     is_judged = threading.Event()
     content = site.node.backups._content
 
@@ -308,7 +308,7 @@ def test_bad_input_and_a_slow_backup_raise_no_alarm(site: Site, monkeypatch: pyt
     eventually(lambda: site.node.backups.status()["files"])
 
 
-def test_a_pause_of_the_machine_is_no_hang(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pause_of_the_machine_is_no_hang(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     track = AlarmMonitor._track
 
     def track_after_a_pause(monitor: AlarmMonitor, sample: Any) -> None:

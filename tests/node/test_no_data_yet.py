@@ -40,7 +40,7 @@ class Reporter(Extension):
         return {"reporter_domains": self._node.config.get("gateway/domains", [])}
 
 
-class Site:
+class JoinedPair:
     """The first host has data and is stopped. The second has joined, and has never run."""
 
     def __init__(self, folder: Path) -> None:
@@ -65,12 +65,12 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
-    return Site(tmp_path)
+def site(tmp_path: Path) -> JoinedPair:
+    return JoinedPair(tmp_path)
 
 
 @pytest.fixture
-def empty(site: Site) -> Iterator[Node]:
+def empty(site: JoinedPair) -> Iterator[Node]:
     with site.open("mx2") as node:
         yield node
 
@@ -85,7 +85,7 @@ def test_a_read_raises_after_its_deadline(empty: Node, consistency: object) -> N
 
 
 def test_reads_and_functions_wait_for_the_clusters_values(
-    site: Site, empty: Node, monkeypatch: pytest.MonkeyPatch
+    site: JoinedPair, empty: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refused = set()
     needs_data = Runtime._needs_data
@@ -128,7 +128,7 @@ def test_the_node_reports_on_itself_and_answers_mail_meanwhile(empty: Node) -> N
     assert not {"background", "extension"} & empty.status()["alarms"].keys()
 
 
-def test_a_node_that_has_had_data_answers_without_a_quorum(site: Site) -> None:
+def test_a_node_that_has_had_data_answers_without_a_quorum(site: JoinedPair) -> None:
     with site.open("mx1"), site.open("mx2", SECONDS):
         pass
     with site.open("mx2") as node:

@@ -19,7 +19,7 @@ import pytest
 from raftcluster.errors import RaftclusterError
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
-from tests.support.served import SECONDS, Cluster, Served, retried
+from tests.support.served import SECONDS, Served, ServedCluster, retried
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -131,7 +131,7 @@ class Load:
         assert [asker.odd for asker in self.askers] == [[] for _ in self.askers]
 
 
-def nobody_passes(cluster: Cluster) -> None:
+def nobody_passes(cluster: ServedCluster) -> None:
     """Within a test, however slow the machine."""
     retried(lambda: cluster.nodes[0].client.greylist.configure({"delay": 3600}), "the delay")
 
@@ -145,7 +145,7 @@ def counts(node: Served) -> Counter[int]:
     return +found
 
 
-def complaints(cluster: Cluster) -> list[str]:
+def complaints(cluster: ServedCluster) -> list[str]:
     """What the nodes have logged that is worse than a warning."""
     signs = (" ERROR ", " CRITICAL ", "Traceback")
     return [line for node in cluster.nodes for line in node.log().splitlines() if any(sign in line for sign in signs)]
@@ -171,7 +171,7 @@ def load() -> Iterator[Load]:
 
 
 def test_one_node_grows_to_three_under_load(tmp_path: Path, load: Load) -> None:
-    with Cluster(tmp_path, 3) as cluster:
+    with ServedCluster(tmp_path, 3) as cluster:
         nobody_passes(cluster)
         for _ in range(2):
             load.add(cluster.nodes[0])
@@ -189,7 +189,7 @@ def test_one_node_grows_to_three_under_load(tmp_path: Path, load: Load) -> None:
 def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
     tmp_path: Path, load: Load, leads: bool, on_unavailable: str
 ) -> None:
-    with Cluster(tmp_path, 2) as cluster:
+    with ServedCluster(tmp_path, 2) as cluster:
         nobody_passes(cluster)
         cluster.grow()
         for node in cluster.nodes:
@@ -215,7 +215,7 @@ def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
 
 
 def test_of_four_nodes_one_may_be_down_and_two_may_not(tmp_path: Path, load: Load) -> None:
-    with Cluster(tmp_path, 4) as cluster:
+    with ServedCluster(tmp_path, 4) as cluster:
         nobody_passes(cluster)
         while len(cluster.nodes) < 4:
             cluster.grow()

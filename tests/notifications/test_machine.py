@@ -23,7 +23,7 @@ from raftcluster.notifications.machine import (
 from tests.support.local_host import LocalHost
 
 
-class Cluster(LocalHost):
+class NotificationsHost(LocalHost):
     def __init__(self) -> None:
         super().__init__([NotificationsMachine()])
         self.rows = self.tables["notifications"]
@@ -41,11 +41,11 @@ class Cluster(LocalHost):
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster()
+def cluster() -> NotificationsHost:
+    return NotificationsHost()
 
 
-def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
+def test_inspect_accepts_written_rows_only(cluster: NotificationsHost) -> None:
     machine = NotificationsMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     cluster.publish(key="disk", payload={"free": 5, "of": [1, 2.5, None, b"x"]})
@@ -58,7 +58,7 @@ def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_an_open_key_is_not_published_twice(cluster: Cluster) -> None:
+def test_an_open_key_is_not_published_twice(cluster: NotificationsHost) -> None:
     assert cluster.publish("disk full", "disk") == [1, True]
     assert cluster.publish("disk still full", "disk") == [1, False]
     assert cluster.publish("other", "other") == [2, True]
@@ -72,7 +72,7 @@ def test_an_open_key_is_not_published_twice(cluster: Cluster) -> None:
     assert cluster.texts() == ["a week later"] and len(cluster.rows.rows[KEYS]) == 1
 
 
-def test_later_acknowledgements_return_the_first(cluster: Cluster) -> None:
+def test_later_acknowledgements_return_the_first(cluster: NotificationsHost) -> None:
     cluster.publish()
     at = cluster.now
     assert cluster.acknowledge(1, "anna") == [True, "anna", "mx1", at]
@@ -84,7 +84,7 @@ def test_later_acknowledgements_return_the_first(cluster: Cluster) -> None:
             cluster.propose("notifications", ["acknowledge", gone, "bob", "mx1"])
 
 
-def test_expired_notifications_are_removed_with_all_rows(cluster: Cluster) -> None:
+def test_expired_notifications_are_removed_with_all_rows(cluster: NotificationsHost) -> None:
     for number in range(250):
         cluster.publish(str(number), f"key {number}")
     cluster.now += 10_000
@@ -95,7 +95,9 @@ def test_expired_notifications_are_removed_with_all_rows(cluster: Cluster) -> No
     assert read_dropped(cluster.rows) == 0 and cluster.publish() == [251, True]
 
 
-def test_the_oldest_notification_is_dropped_beyond_the_limit(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_notification_is_dropped_beyond_the_limit(
+    cluster: NotificationsHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(notifications_machine, "NOTIFICATIONS", 3)
     for number in range(1, 6):
         cluster.publish(str(number), str(number))
@@ -104,7 +106,7 @@ def test_the_oldest_notification_is_dropped_beyond_the_limit(cluster: Cluster, m
     assert len(cluster.rows.rows[KEYS]) == len(cluster.rows.rows[EXPIRIES]) == 3
 
 
-def test_advance_moves_a_cursor_forwards_only(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_advance_moves_a_cursor_forwards_only(cluster: NotificationsHost, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(5):
         cluster.publish()
     for command, position, expected in (("advance", 3, 3), ("advance", 2, 3), ("seek", 1, 1), ("advance", 1, 1)):
@@ -139,7 +141,7 @@ def test_advance_moves_a_cursor_forwards_only(cluster: Cluster, monkeypatch: pyt
         ["drop", 1],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: Cluster, command: Any) -> None:
+def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: NotificationsHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("notifications", command)
     assert not any(cluster.rows.rows.values())
@@ -157,7 +159,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_against_a_plain_model_on_two_nodes(steps: list[tuple[str, str, int]]) -> None:
-    one, other = Cluster(), Cluster()
+    one, other = NotificationsHost(), NotificationsHost()
     model: dict[int, list[Any]] = {}  # position -> [key, expires, acknowledged by]
     for kind, key, number in steps:
         if kind == "wait":

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from raftcluster import Excluded, read_events
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, retried
+from tests.support.served import SECONDS, ServedCluster, retried
 
 
 def put_back(node):
@@ -70,7 +70,7 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     given = parser.parse_args()
     print(f"seed {given.seed}")
-    with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), 3) as cluster:
+    with tempfile.TemporaryDirectory() as folder, ServedCluster(Path(folder), 3) as cluster:
         cluster.grow()
         cluster.grow()
         eventually(cluster.settled, SECONDS, "one generation")

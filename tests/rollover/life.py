@@ -22,7 +22,7 @@ import psutil
 
 from tests.rollover.load import Load, percentile
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Cluster, Served, retried
+from tests.support.served import SECONDS, Served, ServedCluster, retried
 
 LOOK_SECONDS = 0.1
 DELAY_SECONDS = 86_400
@@ -74,7 +74,7 @@ def live(
 
     Before and after each of these are `quiet_s` seconds in which nothing else happens: the baseline.
     """
-    with Cluster(folder, size + rounds * (1 + cold), kind) as cluster:
+    with ServedCluster(folder, size + rounds * (1 + cold), kind) as cluster:
         for _ in range(size - 1):
             cluster.grow()
         members = list(cluster.nodes)
@@ -151,13 +151,13 @@ def _pass(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def _join(cluster: Cluster) -> None:
+def _join(cluster: ServedCluster) -> None:
     node = cluster.admit()
     _until(lambda: len(cluster.voters()) == len(cluster.nodes), f"{node.name} votes")
     _quiet(cluster.nodes[0])
 
 
-def _remove(cluster: Cluster, members: list[Served]) -> None:
+def _remove(cluster: ServedCluster, members: list[Served]) -> None:
     gone = cluster.nodes[-1]
     retried(lambda: members[0].client.members.remove(gone.name), "the removal")
     _until(lambda: len(cluster.voters()) == len(members), f"{gone.name} votes no more")

@@ -37,7 +37,7 @@ from tests.soak import growth
 from tests.soak.load import SETTINGS, Load, ask_one_by_one
 from tests.soak.virtual import virtual
 from tests.support.helpers import eventually
-from tests.support.served import Cluster, Served, program, retried
+from tests.support.served import Served, ServedCluster, program, retried
 
 NODES = 3
 ROTATIONS = 12
@@ -65,7 +65,7 @@ class Forgetful(Served):
 class Soak:
     """One run."""
 
-    def __init__(self, cluster: Cluster, seconds: float, per_second: float) -> None:
+    def __init__(self, cluster: ServedCluster, seconds: float, per_second: float) -> None:
         self._cluster, self._seconds = cluster, seconds
         each = per_second / (NODES * CONNECTIONS)
         self._began = time.monotonic()
@@ -182,7 +182,7 @@ def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
     return texts
 
 
-def warm(cluster: Cluster) -> None:
+def warm(cluster: ServedCluster) -> None:
     """Fill what is bounded and large before the time begins: the ring of recent results."""
     began = time.monotonic()
     each = limits.RING_RESULTS // NODES + 1
@@ -193,7 +193,7 @@ def warm(cluster: Cluster) -> None:
 
 def soak(directory: Path, seconds: float, per_second: float, file: Path | None) -> bool:
     """One run, told; True when all is well."""
-    with Cluster(directory, NODES, Forgetful, lab=True) as cluster:
+    with ServedCluster(directory, NODES, Forgetful, lab=True) as cluster:
         while len(cluster.nodes) < NODES:
             cluster.grow()
         retried(lambda: cluster.nodes[0].client.greylist.configure(SETTINGS), "the settings")

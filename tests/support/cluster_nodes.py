@@ -163,7 +163,7 @@ def port() -> int:
     return free_ports(1)[0]
 
 
-class Cluster:
+class MembershipCluster:
     """A founder, and the nodes that join it. The caller must close it."""
 
     def __init__(

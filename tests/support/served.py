@@ -175,7 +175,7 @@ class Downgradable(Served):
         return words
 
 
-class Cluster:
+class ServedCluster:
     """`nodes` run unless they were ended. Use as a context manager; leaving kills what runs."""
 
     def __init__(self, folder: Path, size: int, kind: type[Served] = Served, **options: Any) -> None:

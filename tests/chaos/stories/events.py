@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.chaos.stories.hosts import START, Host
 from tests.chaos.stories.operator import PATIENCE_SECONDS, Operator
-from tests.chaos.stories.site import Site, looks, pause
+from tests.chaos.stories.site import StorySite, looks, pause
 from tests.chaos.stories.story import Story
 from tests.chaos.stories.traffic import Traffic, is_ok
 
@@ -27,7 +27,7 @@ LARGE_BYTES = 300_000
 class Events:
     """Each kind of event is a method. Its commands may be refused, because the product has not advised them."""
 
-    def __init__(self, story: Story, site: Site) -> None:
+    def __init__(self, story: Story, site: StorySite) -> None:
         self._story = story
         self._site = site
         self._traffic = Traffic(site)

@@ -12,7 +12,7 @@ from tests.chaos.stories.hosts import LMTP_PORT, START, Host, Outcome
 from tests.chaos.stories.round import Round
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
-from tests.chaos.stories.site import Site, looks
+from tests.chaos.stories.site import StorySite, looks
 from tests.chaos.stories.story import HOSTS
 from tests.chaos.stories.traffic import Traffic
 
@@ -64,7 +64,7 @@ class Choice(NamedTuple):
 
 
 class Operator:
-    def __init__(self, site: Site, traffic: Traffic, restore: Callable[[Host], None]) -> None:
+    def __init__(self, site: StorySite, traffic: Traffic, restore: Callable[[Host], None]) -> None:
         self._site = site
         self._traffic = traffic
         self._restore = restore

@@ -7,14 +7,14 @@ from functools import cache
 
 from raftcluster.status import AlternativeRow, CommandRow, ConditionRow, NextStep
 from tests.chaos.stories.hosts import Host
-from tests.chaos.stories.site import Site
+from tests.chaos.stories.site import StorySite
 from tests.chaos.stories.traffic import Traffic, is_ok
 
 
 class Round:
     """Each host is asked at most once."""
 
-    def __init__(self, site: Site, traffic: Traffic) -> None:
+    def __init__(self, site: StorySite, traffic: Traffic) -> None:
         self._site = site
         self._traffic = traffic
         self.step = cache(Host.next_step)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from tests.chaos.stories.events import Events
 from tests.chaos.stories.hosts import prepare
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import Site, interrupted, pause
+from tests.chaos.stories.site import StorySite, interrupted, pause
 from tests.chaos.stories.story import Story
 
 STAGGER_SECONDS = 1.5
@@ -67,7 +67,7 @@ def play(directory: Path, story: Story) -> Failure | int:
         pause(STAGGER_SECONDS)
     folder = Path(tempfile.mkdtemp(prefix="", dir=directory))
     try:
-        with closing(Site(story, folder)) as site:
+        with closing(StorySite(story, folder)) as site:
             site.note(f"# {story}")
             excused = Events(story, site).play()
     except Violation as violation:

@@ -33,7 +33,7 @@ def looks(seconds: float) -> Iterator[None]:
         pause(LOOK_SECONDS)
 
 
-class Site:
+class StorySite:
     """All that is done to the hosts goes into the file `transcript`. One thread uses a site."""
 
     def __init__(self, story: Story, folder: Path) -> None:

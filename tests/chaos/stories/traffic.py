@@ -15,7 +15,7 @@ from raftcluster import NodeHealth
 from raftcluster.errors import RaftclusterError
 from tests.chaos.stories.hosts import LMTP_PORT, Host
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import Site, looks
+from tests.chaos.stories.site import StorySite, looks
 from tests.support.policy_client import PolicyClient
 
 CHANGE_SECONDS = 4.0
@@ -36,7 +36,7 @@ def is_ok(host: Host) -> bool:
 class Traffic:
     """An *item* is the key of a change, the recipient of a check, or the id of a held message."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: StorySite) -> None:
         self.owed: defaultdict[Host, set[str]] = defaultdict(set)
         """Maps each host to the acknowledged items that it had. Only a fault or an unavoidable loss takes any away."""
         self.excused = 0

@@ -19,7 +19,7 @@ from raftcluster.hosts.installation.paths import DIRECTORY, FILES
 from tests.e2e.installed import unit_property
 from tests.e2e.machines import Machine
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER, MASTER_LINES
-from tests.e2e.site import KEYS, Site, bare
+from tests.e2e.site import KEYS, SshSite, bare
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
@@ -61,7 +61,7 @@ def documented() -> tuple[Path, str, str]:
     return PAGE.parent / link, secret, play
 
 
-def changes(site: Site, command: str) -> list[int]:
+def changes(site: SshSite, command: str) -> list[int]:
     """Run the play; the number of changed tasks on each host."""
     start, log = time.monotonic(), site.folder / "ansible.log"
     words = site.admin.command(["env", "LC_ALL=C.UTF-8", "sh", "-c", f"cd {FOLDER} && {command}"])
@@ -80,7 +80,7 @@ def answer(machine: Machine, recipient: str, *more: str) -> str:
     return found[1] if found else ""
 
 
-def check_tables(site: Site, valid: str) -> None:
+def check_tables(site: SshSite, valid: str) -> None:
     for machine in site.machines:
         assert (answer(machine, valid), answer(machine, "unknown")) == ("250", "550"), machine.name
 

@@ -33,7 +33,7 @@ RETURN_PORT = """\
 WITHOUT_GREYLISTING = ("--policy", "none")
 
 
-class Site:
+class CheckedMailHost:
     """One host with a node, which reads the configuration of the Postfix that the test has started."""
 
     def __init__(self, hosts: Hosts, log: SystemLog, node: RaftNode, link: Path) -> None:
@@ -92,7 +92,7 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Iterator[CheckedMailHost]:
     folder = tmp_path_factory.mktemp("check")
     with Hosts(2) as hosts, ExitStack() as stack:
         node = RaftNode(hosts, 1, folder)
@@ -102,10 +102,10 @@ def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
             node.launch("--quarantine", "127.0.0.1:9779", "--nameserver", "none")
         stack.callback(node.stop)
         eventually(lambda: node.command("status").returncode == 0 and node.leader(), READY_SECONDS, "the node leads")
-        yield Site(hosts, system_log, node, folder / "postfix")
+        yield CheckedMailHost(hosts, system_log, node, folder / "postfix")
 
 
-def test_a_question_after_permit_greylists_nothing_until_the_lines_move_it(site: Site) -> None:
+def test_a_question_after_permit_greylists_nothing_until_the_lines_move_it(site: CheckedMailHost) -> None:
     with site.running(policy="permit, check_policy_service inet:127.0.0.1:10023") as postfix:
         assert ("warning", "smtpd_recipient_restrictions") in site.findings()
         assert postfix.send("192.0.2.1", SENDER, ANN).recipient.code == 250
@@ -126,7 +126,7 @@ def test_a_question_after_permit_greylists_nothing_until_the_lines_move_it(site:
     ids=["wrong port", "mandatory TLS"],
 )
 def test_what_stalls_marked_mail_is_an_alarm_until_the_lines_are_run(
-    site: Site, main: str, master: str, logged: str, request: pytest.FixtureRequest
+    site: CheckedMailHost, main: str, master: str, logged: str, request: pytest.FixtureRequest
 ) -> None:
     subject = request.node.callspec.id
     with site.running(main, master) as postfix:
@@ -140,7 +140,7 @@ def test_what_stalls_marked_mail_is_an_alarm_until_the_lines_are_run(
         postfix.delivered(subject)
 
 
-def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: Site) -> None:
+def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: CheckedMailHost) -> None:
     options = (*WITHOUT_GREYLISTING, "--marked-by", "client")
     with site.running(FILTER + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*options) == [
@@ -156,7 +156,7 @@ def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: Site) -
         assert site.delivered_to("expanded") == [ANN]
 
 
-def test_the_mark_of_a_content_filter_is_missed_until_the_lines_are_run(site: Site) -> None:
+def test_the_mark_of_a_content_filter_is_missed_until_the_lines_are_run(site: CheckedMailHost) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
     with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*WITHOUT_GREYLISTING) == [
@@ -173,7 +173,7 @@ def test_the_mark_of_a_content_filter_is_missed_until_the_lines_are_run(site: Si
         assert site.delivered_to("spam, held") == [ANN]
 
 
-def test_the_archive_gets_a_released_mail_and_no_alias_is_expanded_twice(site: Site) -> None:
+def test_the_archive_gets_a_released_mail_and_no_alias_is_expanded_twice(site: CheckedMailHost) -> None:
     main = f"""always_bcc = archive@lists.example
 virtual_alias_domains = lists.example
 virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = {ANN}, {BOB} }} }}
@@ -189,7 +189,7 @@ virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = 
         assert site.delivered_to("archived") == [ANN, f"vault@{DOMAIN}"]
 
 
-def test_the_rule_in_a_file_holds_marked_mail_but_none_that_has_one_attached(site: Site) -> None:
+def test_the_rule_in_a_file_holds_marked_mail_but_none_that_has_one_attached(site: CheckedMailHost) -> None:
     with site.running("mail_version = 3.6.4\n") as postfix:
         site.run_lines(*WITHOUT_GREYLISTING)
         assert (postfix.configuration / "quarantine.regexp").exists()

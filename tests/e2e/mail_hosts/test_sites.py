@@ -14,7 +14,7 @@ from raftcluster.mail.quarantine.handing_back import differences, to_outline
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.recipes import RECIPES, Recipe, RecipeTrial, has_no_restrictions, set_lines
-from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, Site, smtpd
+from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, SiteSettings, smtpd
 from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx, judge_declines
 from tests.e2e.mail_hosts.sites.world import GREYLISTED, SERVE, running_world
 from tests.e2e.node import settle
@@ -27,20 +27,20 @@ FILTER = f"scan:[127.0.0.1]:{names.SCANNER}"
 SCANNED = {names.SCAN: {}, smtpd(f"127.0.0.1:{names.RETURN}"): {"content_filter": "", "smtpd_sender_restrictions": ""}}
 MILTER_AND_SCANNER = {"smtpd_milters": names.SPAM_MILTER, "content_filter": FILTER}
 CHOSEN = {
-    "own clients come late, and another port relays by a table": Site(
+    "own clients come late, and another port relays by a table": SiteSettings(
         {"smtpd_recipient_restrictions": f"permit_auth_destination, permit_mynetworks, {PARTNERS}, reject"},
         SMTP | {smtpd("submission"): {"smtpd_relay_restrictions": f"{PARTNERS}, reject"}},
         ports=[25, 587],
     ),
-    "default restrictions beside such a port, a backup MX and a second instance": Site(
+    "default restrictions beside such a port, a backup MX and a second instance": SiteSettings(
         {"virtual_alias_maps": names.ALIASES},
         SMTP | {smtpd(2525): {"smtpd_relay_restrictions": f"{PARTNERS}, reject"}},
         ports=[25, 2525],
         has_backup=True,
         has_second_instance=True,
     ),
-    "a milter marks, and a filter scans": Site(MILTER_AND_SCANNER, SMTP | SCANNED, marker="milter"),
-    "a table calls the filter": Site(
+    "a milter marks, and a filter scans": SiteSettings(MILTER_AND_SCANNER, SMTP | SCANNED, marker="milter"),
+    "a table calls the filter": SiteSettings(
         {"smtpd_sender_restrictions": f"check_sender_access regexp:{{ {{/./ FILTER {FILTER}}} }}"},
         SMTP | SCANNED,
         marker="content-filter",
@@ -84,7 +84,9 @@ def test_a_partner_that_two_tables_let_relay_is_no_finding(world):
         "smtpd_reject_unlisted_recipient": "no",
     }
     relaying = f"{own_clients}, check_client_access pipemap:{{{partner}}}, reject_unauth_destination"
-    assert Trial(world, Site(main, {smtpd("smtp"): {"smtpd_relay_restrictions": relaying}}), SEED).run() == set()
+    assert (
+        Trial(world, SiteSettings(main, {smtpd("smtp"): {"smtpd_relay_restrictions": relaying}}), SEED).run() == set()
+    )
 
 
 @pytest.mark.parametrize("name", CHOSEN)
@@ -95,7 +97,7 @@ def test_a_chosen_site_gets_working_commands(world, name):
 def test_mail_that_a_rule_of_the_site_holds_before_the_scanner_is_scanned_at_its_release(world):
     world.clear()
     rule = dict(line.split(" = ") for line in MAIN_LINES.splitlines())
-    set_up(world, world.primary, Site(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
+    set_up(world, world.primary, SiteSettings(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
     for body, recipients in (("Hello", [ANN]), ("PRETEND-VIRUS", [])):
         subject, ids = hold(world, ANN, f"for the milter\r\n\r\n{body}")
         world.release(ids, 1)
@@ -106,7 +108,9 @@ def test_mail_that_a_rule_of_the_site_holds_before_the_scanner_is_scanned_at_its
 def test_the_check_finds_a_dead_port_and_a_dead_policy_service(world, monkeypatch):
     dead = {smtpd(2525): {"smtpd_tls_security_level": "mey"}}
     set_up(
-        world, world.primary, Site({"smtpd_data_restrictions": "check_policy_service inet:127.0.0.1:1"}, SMTP | dead)
+        world,
+        world.primary,
+        SiteSettings({"smtpd_data_restrictions": "check_policy_service inet:127.0.0.1:1"}, SMTP | dead),
     )
     assert world.talk(25, "outsider", world.new_word(), [ANN, UNKNOWN]) == (GREYLISTED, 550)
     monkeypatch.setattr(probes, "GREETING_TIMEOUT", 3)
@@ -117,7 +121,7 @@ def test_the_check_finds_a_dead_port_and_a_dead_policy_service(world, monkeypatc
 
 
 def test_an_opt_out_covers_the_extensions_that_postfix_knows(world):
-    set_up(world, world.primary, Site({"recipient_delimiter": "+-"}, SMTP))
+    set_up(world, world.primary, SiteSettings({"recipient_delimiter": "+-"}, SMTP))
     world.nodes[1].said("greylist", "lists", "add", "opt-out", "recipient", BOB)
     recipients = [each.replace("@", "-shop@") for each in (ANN, BOB)]
     eventually(lambda: world.talk(25, "outsider", world.new_word(), recipients) == (GREYLISTED, 250))
@@ -125,10 +129,10 @@ def test_an_opt_out_covers_the_extensions_that_postfix_knows(world):
 
 def test_put_refuses_a_network_at_which_postfix_defers_mail(world):
     text = "127.0.0.0/8\n198.19.5.1/24\n"
-    world.primary.configure(Site({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
+    world.primary.configure(SiteSettings({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
     assert world.primary.start()
     assert world.talk(25, "outsider", "any", [ANN])[0] >= 400
-    world.primary.configure(Site({"mynetworks": f"{world.shared}/nets.txt"}, SMTP))
+    world.primary.configure(SiteSettings({"mynetworks": f"{world.shared}/nets.txt"}, SMTP))
     done = world.nodes[1].command("files", "put", "nets.txt", "-", "--force", stdin=text)
     assert done.returncode == 4 and "line 2" in done.stderr and "198.19.5.0" in done.stderr
 
@@ -147,7 +151,7 @@ def test_put_finds_fault_with_exactly_the_access_lines_at_which_postfix_does(wor
         "smtpd_soft_error_limit": "1000",
         "smtpd_hard_error_limit": "1000",
     }
-    world.primary.configure(Site(main, SMTP, {"access": table}))
+    world.primary.configure(SiteSettings(main, SMTP, {"access": table}))
     assert world.primary.start()
     codes = world.talk(25, "outsider", "any", [line.split()[0] for line in table.splitlines()])
     configuration = read_configuration(world.primary.directory)
@@ -169,14 +173,14 @@ def test_put_finds_fault_with_exactly_the_access_lines_at_which_postfix_does(wor
 def test_hosts_are_equal_if_they_relay_the_same_domains(world, first, second, are_equal):
     outlines = []
     for instance, relayed in ((world.primary, first), (world.backup, second)):
-        instance.configure(Site({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
+        instance.configure(SiteSettings({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
         outlines.append(to_outline(read_configuration(instance.directory)))
     assert (differences(*outlines) == []) == are_equal
 
 
 def test_mail_of_the_backup_mx_is_released_through_it_unless_that_is_waived(world):
     world.clear()
-    set_up(world, world.primary, Site({"virtual_alias_maps": names.ALIASES}, SMTP))
+    set_up(world, world.primary, SiteSettings({"virtual_alias_maps": names.ALIASES}, SMTP))
     set_up(world, world.backup, backup_mx(world))
     subject, ids = hold(world, INFO, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
     urgent, urgent_ids = hold(world, ANN, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
@@ -203,10 +207,10 @@ def test_a_doubt_about_an_access_line_can_be_overruled(world, tmp_path):
         return world.nodes[1].command("files", "put", "senders.table", str(tmp_path / "senders"), *options)
 
     world.clear()
-    world.primary.configure(Site(services=SMTP))
+    world.primary.configure(SiteSettings(services=SMTP))
     assert put("REJECT").returncode == 0
     checks = f"reject_unauth_destination, check_sender_access ${{default_database_type}}:{world.shared}/senders.table"
-    world.primary.configure(Site({"smtpd_recipient_restrictions": checks}, SMTP))
+    world.primary.configure(SiteSettings({"smtpd_recipient_restrictions": checks}, SMTP))
     assert "--force" in put("permit_auth_destination # since May").stderr
     assert "would defer mail" in put("permit_auth_destinaton", "--force").stderr
     assert put("permit_auth_destination # since May", "--force").returncode == 0

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes", "tools")
 ANN, BEN, EVE = (f"{name}@example.org OK\n" for name in ("ann", "ben", "eve"))
 
 
-class Site:
+class SharingNodes:
     """Nodes with a folder each. The commands go to the first."""
 
     def __init__(self, cluster: Cluster, folder: Path, stack: ExitStack) -> None:
@@ -61,13 +61,13 @@ def results(change: Any) -> list[str]:
 
 
 @pytest.fixture
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SharingNodes]:
     with Cluster(getattr(request, "param", 1)) as cluster, ExitStack() as stack:
-        yield Site(cluster, tmp_path, stack)
+        yield SharingNodes(cluster, tmp_path, stack)
 
 
 @pytest.mark.parametrize("site", [3], indirect=True)
-def test_each_host_writes_a_file_and_reports_its_result(site: Site) -> None:
+def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> None:
     first = site.put(ANN)
     assert (results(first), site.indexes()) == (["written"] * 3, [ANN] * 3)
     assert site.put(ANN.replace("\n", "\r\n")) == {**first, "changed": False}
@@ -118,7 +118,7 @@ def test_a_node_writes_nothing_before_it_has_had_a_quorum(tmp_path: Path, monkey
         eventually((tmp_path / "mx0" / "r.txt").exists)
 
 
-def test_put_refuses_what_would_bounce_mail(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_put_refuses_what_would_bounce_mail(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def refusal(text: str, name: str = "r.table") -> str:
         done = site.run("files", "put", name, "-", given=text)
         assert done.returncode == 4
@@ -136,7 +136,7 @@ def test_put_refuses_what_would_bounce_mail(site: Site, monkeypatch: pytest.Monk
     assert site.indexes() == [""]
 
 
-def test_a_doubtful_line_needs_force_once_and_is_named_each_time(site: Site) -> None:
+def test_a_doubtful_line_needs_force_once_and_is_named_each_time(site: SharingNodes) -> None:
     wildcard = "*@example.org OK\n"
     assert "r.table, line 2: the key '*@example.org' has a wildcard" in site.put(ANN + wildcard)["error"]["message"]
     with pytest.raises(Rejected, match="line 2"):
@@ -153,7 +153,7 @@ def test_a_doubtful_line_needs_force_once_and_is_named_each_time(site: Site) -> 
     assert site.out("files", "get", "h.regexp") == "/café/ REJECT\n"
 
 
-def test_an_export_with_a_duplicate_is_compared_and_stored(site: Site) -> None:
+def test_an_export_with_a_duplicate_is_compared_and_stored(site: SharingNodes) -> None:
     export = ANN + ANN.title()
     assert f"@@\n+{ANN}" in site.out("files", "diff", "r.table", "-", given=export)
     assert results(site.put(export)) == ["written"]
@@ -162,7 +162,7 @@ def test_an_export_with_a_duplicate_is_compared_and_stored(site: Site) -> None:
     assert not site.put(export)["changed"]
 
 
-def test_a_host_that_never_saw_a_file_is_not_late_with_its_removal(site: Site) -> None:
+def test_a_host_that_never_saw_a_file_is_not_late_with_its_removal(site: SharingNodes) -> None:
     node = site.cluster[0]
     is_busy = threading.Event()
     may_go_on = threading.Event()
@@ -179,7 +179,7 @@ def test_a_host_that_never_saw_a_file_is_not_late_with_its_removal(site: Site) -
     assert [each.result for each in node.files.results("r.table", removal, deadline=30)] == ["absent"]
 
 
-def test_history_rollback_and_removal(site: Site, tmp_path: Path) -> None:
+def test_history_rollback_and_removal(site: SharingNodes, tmp_path: Path) -> None:
     first = str(site.put(ANN, "--reason", "new staff")["revision"])
     assert site.out("files", "diff", "r.table").endswith(f"@@\n+{ANN}")
     site.put(ANN + BEN)
@@ -203,7 +203,7 @@ def test_history_rollback_and_removal(site: Site, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("site", [2], indirect=True)
-def test_log_and_rollback_include_the_versions_of_single_hosts(site: Site) -> None:
+def test_log_and_rollback_include_the_versions_of_single_hosts(site: SharingNodes) -> None:
     def rows(*words: str) -> list[tuple[object, ...]]:
         found = json.loads(site.out("files", "log", *words, "--json"))
         return [(each["name"], each["node"], each["compressed"] is not None) for each in found]
@@ -229,7 +229,7 @@ def test_log_and_rollback_include_the_versions_of_single_hosts(site: Site) -> No
     assert "there is no file r.table of mx1" in site.run("files", "remove", "r.table", "--node", "mx1").stderr
 
 
-def test_put_warns_if_postfix_would_miss_a_pattern_file(site: Site, tools: Path) -> None:
+def test_put_warns_if_postfix_would_miss_a_pattern_file(site: SharingNodes, tools: Path) -> None:
     patterns, changed = f"cidr:{site.folder}/mx0/c.cidr", f"hash:{site.folder}/mx0/changed"
     (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}\n")
     assert "postscreen_access_list lacks the table" in site.out("files", "put", "c.cidr", "-", given=ANN)
@@ -239,7 +239,7 @@ def test_put_warns_if_postfix_would_miss_a_pattern_file(site: Site, tools: Path)
     assert "lacks" not in site.out("files", "put", "c.cidr", "-", given=BEN)
 
 
-def test_a_mistyped_name_is_a_warning_and_an_alarm(site: Site, tools: Path) -> None:
+def test_a_mistyped_name_is_a_warning_and_an_alarm(site: SharingNodes, tools: Path) -> None:
     (tools / "postconf-x").write_text(f"relay_recipient_maps = hash:{site.folder}/mx0/rr.table\n")
     assert "There is a file r.table" in site.put(ANN)["hosts"][0]["problem"]
     assert "rr.table, which does not exist" in site.out("files", "list")
@@ -249,7 +249,7 @@ def test_a_mistyped_name_is_a_warning_and_an_alarm(site: Site, tools: Path) -> N
     eventually(lambda: "files-unusable" not in site.cluster[0].status()["alarms"])
 
 
-def test_passwords_are_stored_only_with_force(site: Site, tools: Path) -> None:
+def test_passwords_are_stored_only_with_force(site: SharingNodes, tools: Path) -> None:
     main_cf = f"default_database_type = hash\nsmtp_sasl_password_maps = hash:{site.folder}/mx0/r.table\n"
     (tools / "postconf-x").write_text(main_cf)
     login = "[relay.example]:587 ann:secret\n"
@@ -259,7 +259,7 @@ def test_passwords_are_stored_only_with_force(site: Site, tools: Path) -> None:
     assert "change the secrets" in site.put(login, "--force")["hosts"][0]["problem"]
 
 
-def test_an_editor_that_is_missing_leaves_no_draft(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_editor_that_is_missing_leaves_no_draft(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(site.folder))
     monkeypatch.setenv("VISUAL", "no-such-editor")
     site.put(ANN)
@@ -267,7 +267,7 @@ def test_an_editor_that_is_missing_leaves_no_draft(site: Site, monkeypatch: pyte
     assert not list(site.folder.glob("*-r.table"))
 
 
-def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def editor(filename: str) -> None:
         Path(filename).write_text(Path(filename).read_text() + BEN)
         if meanwhile:
@@ -288,7 +288,7 @@ def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: Site, monkeypat
     assert site.out("files", "get", "r.table") == ANN + EVE
 
 
-def test_a_host_that_takes_too_long_is_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_that_takes_too_long_is_named(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
     monkeypatch.setattr(writer, "read_configuration", lambda: go_on.wait(60) and None)
     done = site.run("files", "put", "r.table", "-", "--wait", "0.2", given=ANN)
@@ -296,7 +296,7 @@ def test_a_host_that_takes_too_long_is_named(site: Site, monkeypatch: pytest.Mon
     assert (done.returncode, done.stdout.split("\n")[2].split()[:2]) == (1, ["mx0", "late"])
 
 
-def test_a_host_whose_folder_hangs_is_not_healthy(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def health() -> NodeHealth:
         return NodeHealth.from_status(site.cluster[0].status())
 

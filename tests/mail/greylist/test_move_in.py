@@ -52,7 +52,7 @@ CONFIGS = {
 }
 
 
-class Site:
+class Successor:
     """A greylist, so long after the recording that it is in the past in every time zone."""
 
     def __init__(self, folder: Path) -> None:
@@ -76,14 +76,14 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Successor:
     monkeypatch.setattr(postgrey_options, "ETC", tmp_path)
-    return Site(tmp_path)
+    return Successor(tmp_path)
 
 
 @pytest.mark.parametrize("own", [{}, {"network4": 32, "network6": 128}, {"network4": 16}, {"privacy": True}])
 @pytest.mark.parametrize("name", CONFIGS)
-def test_senders_that_were_known_do_not_wait(site: Site, name: str, own: dict[str, Any]) -> None:
+def test_senders_that_were_known_do_not_wait(site: Successor, name: str, own: dict[str, Any]) -> None:
     site.greylist.configure({"auto_allow": 0, **own})
     assert site.reason("198.18.0.1", "before@the.move", "box@example.org") == "new"
     assert site.move(name, keep_settings=bool(own))["skipped"] == []
@@ -95,7 +95,7 @@ def test_senders_that_were_known_do_not_wait(site: Site, name: str, own: dict[st
     assert {site.reason(*mail) for mail in PASSED if mail[1] != "<>"} == {"known"}, "they have records of their own"
 
 
-def test_the_first_check_after_a_move_finds_an_inherited_record(site: Site) -> None:
+def test_the_first_check_after_a_move_finds_an_inherited_record(site: Successor) -> None:
     other_node = Greylist(site.host)
     other_node.check(client="198.18.0.1", sender="before@the.move", recipient="box@example.org")
     site.move("rspamd.rdb")
@@ -105,13 +105,13 @@ def test_the_first_check_after_a_move_finds_an_inherited_record(site: Site) -> N
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "postgrey-privacy.txt", "rspamd.rdb"])
-def test_a_triplet_that_never_came_back_has_not_passed(site: Site, name: str) -> None:
+def test_a_triplet_that_never_came_back_has_not_passed(site: Successor, name: str) -> None:
     site.move(name)
     site.host.now += 2 * DAY * 1000
     assert site.reason(*WAITING) == "new"
 
 
-def test_triplets_move_in_while_a_member_has_the_released_version(site: Site) -> None:
+def test_triplets_move_in_while_a_member_has_the_released_version(site: Successor) -> None:
     def enable_feature(name: str) -> None:
         raise Rejected(f"mx2 lacks {name}")
 
@@ -120,21 +120,21 @@ def test_triplets_move_in_while_a_member_has_the_released_version(site: Site) ->
     assert "mx2 lacks" in skipped["why"] and site.reason(*ANNA) == "known"
 
 
-def test_a_large_move_is_one_act(site: Site) -> None:
+def test_a_large_move_is_one_act(site: Successor) -> None:
     rows = "".join(f"192.0.2.7,s{number}x@example.net,box@example.org\n" for number in range(3_000))
     move_in(site.greylist, "csv", site.file("known.csv", rows), author="admin")
     (act,) = site.greylist.records.acts()
     assert (act.detail, act.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
 
 
-def test_an_inherited_wait_is_not_shortened(site: Site) -> None:
+def test_an_inherited_wait_is_not_shortened(site: Successor) -> None:
     site.move("rspamd.rdb")
     site.greylist.configure({"delay": DAY})
     assert site.reason(*WAITING) == "new"
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "rspamd.rdb"])
-def test_a_forgotten_sender_does_not_come_back(site: Site, name: str) -> None:
+def test_a_forgotten_sender_does_not_come_back(site: Successor, name: str) -> None:
     site.move(name)
     site.greylist.records.forget(sender="anna@example.net")
     assert site.move(name)["forgotten"] > 0
@@ -142,7 +142,7 @@ def test_a_forgotten_sender_does_not_come_back(site: Site, name: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "reason"), [("postgrey.txt", "client"), ("postgrey-privacy.txt", "inherited")])
-def test_exempt_clients_stay_exempt_unless_listed(site: Site, name: str, reason: str) -> None:
+def test_exempt_clients_stay_exempt_unless_listed(site: Successor, name: str, reason: str) -> None:
     site.move(name, "--auto-whitelist-clients=1", keep_settings=True)
     for client in ("192.0.2.7", "2001:db8:0:1::25"):
         assert site.reason(client, "new@example.com", "box@example.org") == reason
@@ -151,7 +151,7 @@ def test_exempt_clients_stay_exempt_unless_listed(site: Site, name: str, reason:
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql"])
-def test_a_dry_run_tells_the_same_and_a_second_move_changes_nothing(site: Site, name: str) -> None:
+def test_a_dry_run_tells_the_same_and_a_second_move_changes_nothing(site: Successor, name: str) -> None:
     site.file("whitelist_clients", "partner.example\n")
     dry = site.move(name, dry_run=True)
     assert site.host.proposals == 0
@@ -179,13 +179,13 @@ def test_a_dry_run_tells_the_same_and_a_second_move_changes_nothing(site: Site, 
         ),
     ],
 )
-def test_postgreys_options_become_settings(site: Site, config: str) -> None:
+def test_postgreys_options_become_settings(site: Successor, config: str) -> None:
     found = move_in(site.greylist, "postgrey", RECORDED / "postgrey.txt", config=site.file("options", config))
     now = site.greylist.settings()
     assert (now.delay, now.window, now.life, now.text, found["skipped"]) == (60, 6 * 3_600, 9 * DAY, "Wait %s s", [])
 
 
-def test_options_and_lines_that_are_not_taken_are_named(site: Site) -> None:
+def test_options_and_lines_that_are_not_taken_are_named(site: Successor) -> None:
     site.file("whitelist_clients.local", "198.18.7\n/(/\n")
     site.file("whitelist_recipients", "sales@\n")
     found = site.move("postgrey.txt", "--greylist-action=451 --auto-whitelist-clients=5000")
@@ -199,7 +199,7 @@ def test_options_and_lines_that_are_not_taken_are_named(site: Site) -> None:
     assert site.reason("198.18.8.1", "a@b.example", "sales@example.org") == "opted-out"
 
 
-def test_sqlgreys_database_with_domains_choices_and_whitelists(site: Site) -> None:
+def test_sqlgreys_database_with_domains_choices_and_whitelists(site: Successor) -> None:
     with closing(sqlite3.connect(site.folder / "sqlgrey")) as database:
         database.executescript((RECORDED / "sqlgrey-sqlite.sql").read_text("utf-8"))
     site.file("clients_ip_whitelist.local", "198.18.7\n")
@@ -214,7 +214,7 @@ def test_sqlgreys_database_with_domains_choices_and_whitelists(site: Site) -> No
     ]
 
 
-def test_rspamds_whitelists(site: Site) -> None:
+def test_rspamds_whitelists(site: Successor) -> None:
     file = site.file("addresses.map", "198.18.7.0/24 # a partner\n")
     site.move("rspamd.rdb", f'whitelisted_ip = [\n"{file}",\n"198.18.8.1"]; # timeout = 9min;')
     assert site.greylist.settings().delay == 1
@@ -234,12 +234,12 @@ def test_rspamds_whitelists(site: Site) -> None:
         b"ipnet,host,sender,receiver,blocked,passed\n192.0.2.0/24,7,anna@example.net,box@example.org,1,4\n",
     ],
 )
-def test_csv_as_people_save_it(site: Site, content: bytes) -> None:
+def test_csv_as_people_save_it(site: Successor, content: bytes) -> None:
     found = move_in(site.greylist, "csv", site.file("known.csv", content))
     assert (found["passed"], found["skipped"], site.reason(*ANNA)) == (1, [], "known")
 
 
-def test_wrong_rows_of_csv_are_named(site: Site) -> None:
+def test_wrong_rows_of_csv_are_named(site: Successor) -> None:
     rows = [
         "192.0.2.7,a@b,c@d,,,no",
         "mx.example,a@b,c@d",
@@ -256,7 +256,7 @@ def test_wrong_rows_of_csv_are_named(site: Site) -> None:
 
 
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
-def test_a_wrong_source_is_named_and_changes_nothing(site: Site, predecessor: str) -> None:
+def test_a_wrong_source_is_named_and_changes_nothing(site: Successor, predecessor: str) -> None:
     for source in (
         site.folder,
         site.folder / "absent",
@@ -272,7 +272,7 @@ def test_a_wrong_source_is_named_and_changes_nothing(site: Site, predecessor: st
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql", "sqlgrey-postgresql.sql", "rspamd.rdb"])
-def test_a_cut_or_damaged_database_gives_what_is_whole(site: Site, name: str) -> None:
+def test_a_cut_or_damaged_database_gives_what_is_whole(site: Successor, name: str) -> None:
     whole = (RECORDED / name).read_bytes()
     found = site.move(name, source=site.file("cut", whole[: max(whole.rfind(b"brien"), whole.rfind(b"rgm"))]))
     assert found["passed"] + found["inherited"] > 0 and "cut" in found["skipped"][-1]["why"]
@@ -305,7 +305,7 @@ def test_printable_dumps_hold_any_bytes(key: bytes) -> None:
     assert list(berkeley_db.from_dump(text.splitlines(True), lambda what, _: pytest.fail(what))) == [(key, b"1")]
 
 
-def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Site) -> None:
+def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Successor) -> None:
     days = int(NOW / 86_400) + 25_569 - 5
     rows = [
         "client;sender;recipient;status;last;score",
@@ -323,7 +323,7 @@ def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Site) 
 
 
 def test_postgrey_is_sought_at_the_socket_or_port_that_its_options_name(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: Successor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(move, "move_lines", lambda predecessor, port, restriction: ([port], []))
     config = 'POSTGREY_TYPE="unix"\nPOSTGREY_PORT="10030"\nPOSTGREY_SOCKET="/var/spool/postfix/private/postgrey"'
@@ -331,19 +331,19 @@ def test_postgrey_is_sought_at_the_socket_or_port_that_its_options_name(
         assert site.move("postgrey.txt", options, dry_run=True, restriction="NEW")["main_cf"] == [port]
 
 
-def test_a_dry_run_does_not_claim_the_whitelists(site: Site) -> None:
+def test_a_dry_run_does_not_claim_the_whitelists(site: Successor) -> None:
     site.file("whitelist_clients", "partner.example\n")
     assert "A move copies the whitelists" in str(site.move("postgrey.txt", dry_run=True)["notes"])
 
 
 @pytest.mark.parametrize(("days", "is_taken"), [(365, True), (3, False)])
-def test_rspamds_expire_is_named_and_taken_if_it_is_longer(site: Site, days: int, is_taken: bool) -> None:
+def test_rspamds_expire_is_named_and_taken_if_it_is_longer(site: Successor, days: int, is_taken: bool) -> None:
     found = site.move("rspamd.rdb", f"expire = {days}d;")
     assert {each["setting"]: each["there"] for each in found["settings"]}["life"] == days * DAY
     assert (site.greylist.settings().life == days * DAY) == is_taken
 
 
-def test_the_data_of_redis_modules_is_passed_over(site: Site) -> None:
+def test_the_data_of_redis_modules_is_passed_over(site: Successor) -> None:
     whole = (RECORDED / "rspamd.rdb").read_bytes()
     module, fields = b"\x81" + b"moduleid", b"\x01\x09\x03ffff\x04dddddddd\x05\x03abc\x00"
     added = b"\xf7" + module + b"\x02\x01" + fields + b"\x07\x03key" + module + fields
@@ -352,7 +352,7 @@ def test_the_data_of_redis_modules_is_passed_over(site: Site) -> None:
 
 
 @pytest.mark.parametrize("name", CONFIGS)
-def test_the_size_of_blocks_changes_nothing(site: Site, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_size_of_blocks_changes_nothing(site: Successor, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = site.move(name, dry_run=True)
     monkeypatch.setattr(sources, "BLOCK_BYTES", 7)
     monkeypatch.setattr(spool, "_PART_BYTES", 100)
@@ -384,7 +384,7 @@ def test_blocks_of_text_are_the_whole_text(text: str, encoding: str, size: int) 
     ids=lambda each: each if isinstance(each, str) else "",
 )
 def test_memory_does_not_hold_all_rows(
-    site: Site, predecessor: str, head: bytes, row: bytes, monkeypatch: pytest.MonkeyPatch
+    site: Successor, predecessor: str, head: bytes, row: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """150 bytes a row are 150 MB for a million."""
     for module, name in ((sources, "BLOCK_BYTES"), (spool, "_PART_BYTES"), (sql_dump, "_AHEAD")):
@@ -406,7 +406,7 @@ def test_memory_does_not_hold_all_rows(
 
 
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
-def test_too_much_is_refused(site: Site, predecessor: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_much_is_refused(site: Successor, predecessor: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, limit in (("BYTES", 2 * limits.MIB), ("LINE_BYTES", limits.MIB), ("LINES", 1_000)):
         monkeypatch.setattr(sources, f"MOVE_IN_{name}", limit)
     os.truncate(site.file("sparse", ""), 5 * 2**30)
@@ -423,7 +423,9 @@ def test_too_much_is_refused(site: Site, predecessor: str, monkeypatch: pytest.M
     assert site.host.proposals == 0
 
 
-def test_a_pipe_is_read_and_wrong_rows_beyond_a_limit_are_counted(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pipe_is_read_and_wrong_rows_beyond_a_limit_are_counted(
+    site: Successor, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(inventory, "MOVE_IN_SKIPPED", 3)
     reading, writing = os.pipe()
     os.write(writing, gzip.compress(b"192.0.2.7,a@b,c@d\n" * 2 + b"wrong\n" * 10))
@@ -433,7 +435,7 @@ def test_a_pipe_is_read_and_wrong_rows_beyond_a_limit_are_counted(site: Site, mo
     assert (found["passed"], len(found["skipped"])) == (1, 3) and "7 more rows" in found["notes"][0]
 
 
-def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Successor, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(**_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -444,7 +446,7 @@ def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Site, monkeypat
     assert (caught.value.subject, site.host.proposals) == (tempfile.gettempdir(), 0) and "TMPDIR" in caught.value.remedy
 
 
-def test_the_advised_import_keeps_the_whitelist_of_another_host(site: Site) -> None:
+def test_the_advised_import_keeps_the_whitelist_of_another_host(site: Successor) -> None:
     site.file("whitelist_clients.local", "two.example")
     site.move("postgrey.txt")
     site.file("whitelist_clients.local", "one.example")

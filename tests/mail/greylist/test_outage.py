@@ -28,7 +28,7 @@ from raftcluster.storage.local import LocalStore
 from tests.support.local_host import LocalHost
 
 
-class Site(LocalHost):
+class OutageHost(LocalHost):
     """Notes the deadlines of checks that would wait in vain."""
 
     def __init__(self, way: str, store: LocalStore) -> None:
@@ -69,9 +69,9 @@ class Site(LocalHost):
 
 
 @pytest.fixture(params=["check", "acheck", "submit"])
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OutageHost]:
     store = LocalStore(tmp_path)
-    made = Site(request.param, store)
+    made = OutageHost(request.param, store)
     yield made
     made.greylist.close()
     store.close()
@@ -79,7 +79,9 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
 
 @pytest.mark.parametrize(("setting", "action"), [("pass", "pass"), ("defer", "defer"), ("local", "defer")])
 @pytest.mark.parametrize("can_elect", [False, True])
-def test_at_most_the_first_of_ten_recipients_waits(site: Site, setting: str, action: str, can_elect: bool) -> None:
+def test_at_most_the_first_of_ten_recipients_waits(
+    site: OutageHost, setting: str, action: str, can_elect: bool
+) -> None:
     site.greylist.configure({"on_unavailable": setting})
     site.decides, site.outage = False, Outage(time.monotonic() - 20, can_elect)
     verdicts = [site.check(number % 5) for number in range(10)]
@@ -89,17 +91,17 @@ def test_at_most_the_first_of_ten_recipients_waits(site: Site, setting: str, act
     assert not site.check(0).degraded, "a majority is linked again, and its election is waited for"
 
 
-def test_an_election_is_waited_for(site: Site) -> None:
+def test_an_election_is_waited_for(site: OutageHost) -> None:
     site.outage = Outage(time.monotonic() - 20, True)
     assert not site.check(0).degraded
 
 
-def test_a_patient_caller_waits_for_members_that_restart(site: Site) -> None:
+def test_a_patient_caller_waits_for_members_that_restart(site: OutageHost) -> None:
     site.outage = Outage(time.monotonic() - 20, False)
     assert not site.check(0, deadline=600).degraded
 
 
-def test_the_first_check_leaves_time_for_a_slow_disk(site: Site) -> None:
+def test_the_first_check_leaves_time_for_a_slow_disk(site: OutageHost) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.decides = False
     assert site.check(0).reason == "new"

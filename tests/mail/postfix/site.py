@@ -35,7 +35,7 @@ RETURN_PORT = (
 )
 
 
-class Site:
+class PostfixDirectory:
     """A directory with main.cf and master.cf, for which no node runs."""
 
     def __init__(self, folder: Path, main: str, master: str = "") -> None:

@@ -15,7 +15,7 @@ from tests.mail.postfix.site import (
     QUARANTINE,
     RECIPIENTS,
     RELAYING,
-    Site,
+    PostfixDirectory,
 )
 
 REPORT = ASK.replace(" }", ", policy_context=outgoing }")
@@ -33,25 +33,27 @@ GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
     ],
 )
 def test_another_use_of_the_policy_servers_port_is_an_error_and_gets_no_lines(main, master, setting, tmp_path):
-    assert Site(tmp_path, f"{GREYLISTING}\n{main}", master).findings(*POLICY) == [("error", setting)]
-    assert "give the node a free port" in Site(tmp_path, main, master).command("lines", *POLICY).stderr
+    assert PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", master).findings(*POLICY) == [("error", setting)]
+    assert "give the node a free port" in PostfixDirectory(tmp_path, main, master).command("lines", *POLICY).stderr
 
 
 def test_a_filter_on_another_host_may_have_the_same_port(tmp_path):
-    site = Site(tmp_path, f"{GREYLISTING}\ncontent_filter = smtp:[scanner.example]:10023")
+    site = PostfixDirectory(tmp_path, f"{GREYLISTING}\ncontent_filter = smtp:[scanner.example]:10023")
     assert site.findings("--policy", "0.0.0.0:10023") == []
 
 
 @pytest.mark.parametrize("name", ["check_relay_domains", "permit_naked_ip_address", "reject_maps_rbl"])
 def test_a_removed_restriction_is_an_error_since_postfix_3_9(name, tmp_path):
-    assert Site(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.8.6").findings(*POLICY) == []
-    assert Site(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.9.0").findings(*POLICY) == [("error", RECIPIENTS)]
+    assert PostfixDirectory(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.8.6").findings(*POLICY) == []
+    assert PostfixDirectory(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.9.0").findings(*POLICY) == [
+        ("error", RECIPIENTS)
+    ]
 
 
 def test_remarks_leave_the_exit_code_at_0(tmp_path):
     others = "check_policy_service inet:10030, check_recipient_access socketmap:unix:private/maps:mailboxes"
     main = f"postscreen_pipelining_enable = yes\n{RECIPIENTS} = {OWN_CLIENTS}, {others}, {ASK}"
-    done = Site(tmp_path, main, POSTSCREEN).command("check", *POLICY)
+    done = PostfixDirectory(tmp_path, main, POSTSCREEN).command("check", *POLICY)
     assert done.returncode == 0
     assert "deep tests (postscreen_pipelining_enable)" in done.stdout
     assert "no correspondents are learned" in done.stdout
@@ -67,7 +69,7 @@ def test_remarks_leave_the_exit_code_at_0(tmp_path):
     ],
 )
 def test_a_site_that_reports_outgoing_mail_and_has_no_deep_tests_gets_neither_remark(main, tmp_path):
-    done = Site(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
+    done = PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
     assert done.returncode == 0
     assert "correspondents" not in done.stdout
     assert "deep tests" not in done.stdout
@@ -83,7 +85,7 @@ def test_a_site_that_reports_outgoing_mail_and_has_no_deep_tests_gets_neither_re
     ],
 )
 def test_the_first_matching_pattern_decides_whether_a_service_is_disabled(disabled, enabled, tmp_path):
-    Site(tmp_path, f"master_service_disable = {disabled}")
+    PostfixDirectory(tmp_path, f"master_service_disable = {disabled}")
     assert [server.name for server in paths.servers(read_configuration(tmp_path))] == enabled
 
 
@@ -91,7 +93,7 @@ def test_the_first_matching_pattern_decides_whether_a_service_is_disabled(disabl
     ("option", "demands_tls"), [("smtpd_tls_wrappermode=YES", True), ("smtpd_tls_security_level=MAY", False)]
 )
 def test_the_case_of_a_value_does_not_decide_whether_a_port_demands_tls(option, demands_tls, tmp_path):
-    site = Site(tmp_path, "")
+    site = PostfixDirectory(tmp_path, "")
     site.set_up(*QUARANTINE)
     site.run(f"postconf -c . -P {PORT}/{option}")
     assert ("demands TLS" in site.command("check", *QUARANTINE).stdout) == demands_tls

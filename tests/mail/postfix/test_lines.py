@@ -22,7 +22,7 @@ from tests.mail.postfix.site import (
     RELAYING,
     RETURN_PORT,
     RSPAMD,
-    Site,
+    PostfixDirectory,
 )
 
 SPACED = "regexp:{ {/^a     b\tc$$/ REJECT} }"
@@ -57,13 +57,13 @@ BARRIER = "reject_unauth_destination"
     ],
 )
 def test_the_question_joins_the_restrictions_of_the_site(main: str, expected: str, tmp_path: Path) -> None:
-    site = Site(tmp_path, main)
+    site = PostfixDirectory(tmp_path, main)
     site.set_up(*POLICY)
     assert site.value(RECIPIENTS) == expected
 
 
 def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path: Path) -> None:
-    site = Site(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
+    site = PostfixDirectory(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
     assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
     site.set_up(*POLICY)
     assert site.value(f"smtp/inet/{RECIPIENTS}") == f"reject_unauth_destination,{OWN_CLIENTS}, {LISTED_ASK}"
@@ -82,7 +82,7 @@ def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path
     ],
 )
 def test_a_pattern_stays_byte_for_byte_where_it_is_edited_or_copied(main, master, options, copies, tmp_path):
-    Site(tmp_path, main, master).set_up(*options)
+    PostfixDirectory(tmp_path, main, master).set_up(*options)
     assert (
         re.findall(
             r"regexp:\{ \{/\^a.*?\} \}", (tmp_path / "main.cf").read_text() + (tmp_path / "master.cf").read_text()
@@ -93,13 +93,13 @@ def test_a_pattern_stays_byte_for_byte_where_it_is_edited_or_copied(main, master
 
 def test_tables_that_cannot_be_copied_exactly_are_declined(tmp_path):
     main = f"always_bcc = a@example.org\nown = {SPACED}, {DATABASE}\nvirtual_alias_maps = ${{always_bcc?$own}}"
-    done = Site(tmp_path, main).command("lines", *QUARANTINE)
+    done = PostfixDirectory(tmp_path, main).command("lines", *QUARANTINE)
     assert done.stdout == ""
     assert "cannot be copied" in done.stderr
 
 
 def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):
-    Site(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
+    PostfixDirectory(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {ASK}"]
 
@@ -107,7 +107,9 @@ def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):
 @pytest.mark.parametrize("table", [DATABASE, "inline:{ann@example.org=OK}"])
 def test_a_table_that_may_accept_every_mailbox_does_not_exempt_them(table, tmp_path):
     recipients = f"{BARRIER}, check_recipient_access {table}"
-    site = Site(tmp_path, f"virtual_mailbox_maps = inline:{{ann@example.org=ann/}}\n{RECIPIENTS} = {recipients}")
+    site = PostfixDirectory(
+        tmp_path, f"virtual_mailbox_maps = inline:{{ann@example.org=ann/}}\n{RECIPIENTS} = {recipients}"
+    )
     done = site.command("lines", *POLICY)
     site.run(done.stdout)
     assert f"{table} may accept every mailbox" in done.stderr
@@ -117,7 +119,7 @@ def test_a_table_that_may_accept_every_mailbox_does_not_exempt_them(table, tmp_p
 
 def test_a_table_of_exceptions_goes_on_exempting_and_is_named(tmp_path):
     table = "inline:{postmaster@example.org=OK}"
-    site = Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {BARRIER}, check_recipient_access {table}")
+    site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {BARRIER}, check_recipient_access {table}")
     done = site.command("lines", *POLICY)
     site.run(done.stdout)
     assert f"Recipients that {table} accepts are not greylisted" in done.stderr
@@ -137,7 +139,7 @@ def test_a_table_of_exceptions_goes_on_exempting_and_is_named(tmp_path):
 )
 def test_a_table_of_the_sites_own_recipients_lets_no_client_relay(table, is_declined, tmp_path):
     relaying = f"{OWN_CLIENTS}, check_recipient_access {table}, reject"
-    site = Site(
+    site = PostfixDirectory(
         tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}\n{RECIPIENTS} = reject_non_fqdn_sender"
     )
     done = site.command("lines", *POLICY)
@@ -147,34 +149,41 @@ def test_a_table_of_the_sites_own_recipients_lets_no_client_relay(table, is_decl
 
 def test_the_advice_for_a_declined_site_can_be_followed(tmp_path):
     main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
-    said = Site(tmp_path, main).command("lines", *POLICY).stderr
+    said = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
     addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", said).groups()
-    assert Site(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
+    assert PostfixDirectory(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
 
 
 def test_the_advice_repeats_no_table_that_accepts_all_incoming_mail(tmp_path):
     relaying = f"check_recipient_access inline:{{example.org=OK}}, {PARTNERS}, reject"
-    site = Site(tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}")
+    site = PostfixDirectory(tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}")
     assert f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in site.command("lines", *POLICY).stderr
 
 
 def test_no_second_greylister_is_added_beside_port_10030(tmp_path):
-    done = Site(tmp_path, f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10030").command("lines", *POLICY)
+    done = PostfixDirectory(tmp_path, f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10030").command(
+        "lines", *POLICY
+    )
     assert done.stdout == ""
     assert "raftcluster greylist move-in" in done.stderr
 
 
 def test_the_lines_ask_for_a_restart_of_the_content_filter(tmp_path):
-    assert "restart the content filter" in Site(tmp_path, AMAVIS, RETURN_PORT).command("lines", *QUARANTINE).stderr
+    assert (
+        "restart the content filter"
+        in PostfixDirectory(tmp_path, AMAVIS, RETURN_PORT).command("lines", *QUARANTINE).stderr
+    )
 
 
 def test_the_port_for_released_mail_offers_no_login(tmp_path):
-    lines = Site(tmp_path, "smtpd_sasl_auth_enable = yes").command("lines", *QUARANTINE).stdout
+    lines = PostfixDirectory(tmp_path, "smtpd_sasl_auth_enable = yes").command("lines", *QUARANTINE).stdout
     assert f"{PORT}/smtpd_sasl_auth_enable=no" in lines
 
 
 def test_no_greylisting_is_added_beside_milter_greylist(tmp_path):
-    done = Site(tmp_path, "smtpd_milters = unix:/run/milter-greylist/milter-greylist.sock").command("lines", *POLICY)
+    done = PostfixDirectory(tmp_path, "smtpd_milters = unix:/run/milter-greylist/milter-greylist.sock").command(
+        "lines", *POLICY
+    )
     assert (done.returncode, done.stdout) == (4, "")
     assert "seems to be another greylister" in done.stderr
 
@@ -182,9 +191,9 @@ def test_no_greylisting_is_added_beside_milter_greylist(tmp_path):
 def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
     table = "regexp:{\n {/^a  b/ REJECT},\n {/^c/ REJECT}\n }"
     main = f"{RECIPIENTS} =\n permit_mynetworks,\n check_helo_access {table}\n reject_unauth_destination\n"
-    expected = Site(tmp_path, main).command("lines", "--json", *POLICY).stdout
+    expected = PostfixDirectory(tmp_path, main).command("lines", "--json", *POLICY).stdout
     assert ASK in expected
-    assert Site(tmp_path, main.replace("\n", "\r\n")).command("lines", "--json", *POLICY).stdout == expected
+    assert PostfixDirectory(tmp_path, main.replace("\n", "\r\n")).command("lines", "--json", *POLICY).stdout == expected
 
 
 @pytest.mark.parametrize(
@@ -198,5 +207,7 @@ def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
 )
 def test_a_move_advises_to_refuse_unknown_recipients_first(tmp_path, monkeypatch, restrictions, is_advised):
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
-    Site(tmp_path, f"{RECIPIENTS} = {restrictions}".replace("POSTGREY", "check_policy_service inet:127.0.0.1:60000"))
+    PostfixDirectory(
+        tmp_path, f"{RECIPIENTS} = {restrictions}".replace("POSTGREY", "check_policy_service inet:127.0.0.1:60000")
+    )
     assert ("`reject_unlisted_recipient`" in str(move_lines("postgrey", "60000", ASK).notes)) == is_advised

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.mail.postfix.site import ASK, OWN_CLIENTS, PARTNERS, POLICY, RECIPIENTS, RELAYING, Site
+from tests.mail.postfix.site import ASK, OWN_CLIENTS, PARTNERS, POLICY, RECIPIENTS, RELAYING, PostfixDirectory
 
 UNDONE = f"{RECIPIENTS} = permit_mynetworks, reject_unauth_destination"
 FORMER = f"{UNDONE}, {ASK}"
@@ -20,7 +20,7 @@ CERTIFICATES = "smtpd_tls_ask_ccert = yes\nrelay_clientcerts = inline:{AA:BB=bra
     ("main", "master"), [(LOGINS, ""), ("", SUBMISSION), (BY_TABLE, ""), (f"{BY_CERTIFICATE}\n{CERTIFICATES}", "")]
 )
 def test_a_harmed_site_gets_a_warning(tmp_path, line, main, master):
-    done = Site(tmp_path, f"{line}\n{main}", master).command("check", *POLICY)
+    done = PostfixDirectory(tmp_path, f"{line}\n{main}", master).command("check", *POLICY)
     assert "reject_unauth_destination in this list refuses them" in done.stdout
     assert "error:" not in done.stdout
     assert done.returncode == 16
@@ -36,11 +36,11 @@ def test_a_harmed_site_gets_a_warning(tmp_path, line, main, master):
     ],
 )
 def test_a_site_that_the_line_fits_gets_no_finding(tmp_path, main, master):
-    assert Site(tmp_path, f"{FORMER}\n{main}", master).findings(*POLICY) == []
+    assert PostfixDirectory(tmp_path, f"{FORMER}\n{main}", master).findings(*POLICY) == []
 
 
 def test_a_list_that_may_be_the_sites_own_gets_a_remark(tmp_path):
-    site = Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}\n{BY_TABLE}")
+    site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}\n{BY_TABLE}")
     done = site.command("check", *POLICY)
     assert f"may refuse clients that relay by `{PARTNERS}`" in done.stdout
     assert done.returncode == 0

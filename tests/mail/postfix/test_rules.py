@@ -28,7 +28,7 @@ from tests.mail.postfix.site import (
     RELAYING,
     RETURN_PORT,
     RSPAMD,
-    Site,
+    PostfixDirectory,
 )
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
@@ -74,7 +74,7 @@ lmtp_generic_maps = static:a@example.org""",
 
 @pytest.mark.parametrize("name", SITES)
 def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: str, tmp_path: Path) -> None:
-    site = Site(tmp_path, *SITES[name])
+    site = PostfixDirectory(tmp_path, *SITES[name])
     assert [level for level, _ in site.findings(*POLICY, *QUARANTINE)] == ["warning", "warning"]
     lines = site.command("lines", *POLICY, *QUARANTINE).stdout
     site.set_up(*POLICY, *QUARANTINE)
@@ -103,11 +103,11 @@ def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: s
     ],
 )
 def test_warnings_about_greylisting(main: str, expected: list[str], tmp_path: Path) -> None:
-    assert Site(tmp_path, main).findings(*POLICY) == [("warning", each) for each in expected]
+    assert PostfixDirectory(tmp_path, main).findings(*POLICY) == [("warning", each) for each in expected]
 
 
 def test_a_socket_must_be_within_reach_of_the_chroot(tmp_path: Path) -> None:
-    site = Site(
+    site = PostfixDirectory(
         tmp_path, f"queue_directory = /queue\n{RECIPIENTS} = permit_mynetworks, check_policy_service unix:/run/policy"
     )
     assert site.findings("--policy", "unix:/run/policy") == [("error", RECIPIENTS)]
@@ -132,7 +132,7 @@ def test_a_socket_must_be_within_reach_of_the_chroot(tmp_path: Path) -> None:
 def test_a_change_of_the_manuals_lines_that_loses_or_stalls_mail_is_an_error_which_the_lines_mend(
     change: str, expected: str | None, tmp_path: Path
 ) -> None:
-    site = Site(tmp_path, RSPAMD + ALIASES + MAIN_LINES, RETURN_PORT + MASTER_LINES)
+    site = PostfixDirectory(tmp_path, RSPAMD + ALIASES + MAIN_LINES, RETURN_PORT + MASTER_LINES)
     assert site.findings(*QUARANTINE) == []
     site.run(f"postconf -c {tmp_path} {change}")
     unscanned = [("error", f"{PORT}/receive_override_options"), ("warning", "milter_header_checks")]
@@ -148,7 +148,7 @@ lmtp_destination_recipient_limit = 1000"""
     master = """lmtp unix - - y - - lmtp flags=O
 127.0.0.1:9780 inet n - n - - smtpd -o smtpd_milters= -o content_filter=
   -o receive_override_options=no_address_mappings,no_header_body_checks,no_unknown_recipient_checks"""
-    site = Site(tmp_path, main, master)
+    site = PostfixDirectory(tmp_path, main, master)
     assert site.findings(*QUARANTINE) == [
         ("error", "lmtp/unix"),
         ("error", "lmtp_destination_recipient_limit"),
@@ -164,20 +164,20 @@ lmtp_destination_recipient_limit = 1000"""
 def test_a_rule_in_a_file_is_left_to_the_administrator(tmp_path: Path) -> None:
     rules = "# FILTER lmtp:inet:127.0.0.1:1\n/^X-Spam: Yes/\n  FILTER lmtp:[127.0.0.1]:9779\n"
     (tmp_path / "rules").write_text(rules)
-    site = Site(tmp_path, f"{RSPAMD}milter_header_checks = regexp:{tmp_path}/rules")
+    site = PostfixDirectory(tmp_path, f"{RSPAMD}milter_header_checks = regexp:{tmp_path}/rules")
     lines = site.command("lines", *QUARANTINE).stdout
     assert f"# For you to do: in regexp:{tmp_path}/rules, replace `FILTER lmtp:[127.0.0.1]:9779` with" in lines
     assert "milter_header_checks" not in lines
 
 
 def test_a_rule_that_acts_before_the_mark_is_added_is_found(tmp_path: Path) -> None:
-    site = Site(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
+    site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
     assert site.findings(*QUARANTINE) == [("warning", "header_checks")]
     assert site.findings(*QUARANTINE, "--marked-by", "client") == []
 
 
 def test_a_rule_is_an_error_at_a_node_without_a_quarantine(tmp_path: Path) -> None:
-    site = Site(tmp_path, RSPAMD + MAIN_LINES, MASTER_LINES)
+    site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES, MASTER_LINES)
     (finding,) = check_postfix(PostfixUse.from_status({}), site.folder) or ()
     assert finding.level == "error"
     assert "--quarantine 127.0.0.1:9779" in finding.remedy
@@ -192,7 +192,7 @@ def test_a_shared_pattern_file_gets_the_table_changed_beside_it(tmp_path: Path) 
     main = f"""shared = {shared}
 header_checks = regexp:$shared/headers.regexp
 smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permit"""
-    site = Site(tmp_path, main)
+    site = PostfixDirectory(tmp_path, main)
     files = ("--files", str(shared))
     assert site.findings(*files) == [("warning", "header_checks"), ("warning", "smtpd_client_restrictions")]
     site.set_up(*files)
@@ -218,7 +218,7 @@ smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permi
 def test_no_line_is_printed_if_they_cannot_all_be_right(
     main: str, options: tuple[str, ...], exit_code: int, words: str, tmp_path: Path
 ) -> None:
-    done = Site(tmp_path, main).command("lines", *options)
+    done = PostfixDirectory(tmp_path, main).command("lines", *options)
     assert done.returncode == exit_code
     assert words in done.stderr
     assert done.stdout == ""
@@ -241,7 +241,7 @@ def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
     directory = tmp_path / "node"
     (port,) = free_ports(1)
     raftcluster.init(directory, cluster="mail", node="mx1", listen=("127.0.0.1", port), firewall=False)
-    Site(tmp_path, "no equals sign")
+    PostfixDirectory(tmp_path, "no equals sign")
     with raftcluster.Service(directory, policy=f"unix:{tmp_path}/policy", nameservers="none") as service:
 
         def is_raised() -> bool:
@@ -252,17 +252,17 @@ def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
         assert health.returncode == 1
         assert "run `raftcluster postfix check` on that host as the node's user" in health.stdout
 
-        Site(tmp_path, "")
+        PostfixDirectory(tmp_path, "")
         eventually(lambda: run(directory, "health").returncode == 0)
 
-        Site(tmp_path, "no equals sign")
+        PostfixDirectory(tmp_path, "no equals sign")
         eventually(is_raised)
         (tmp_path / "main.cf").unlink()
         eventually(lambda: not is_raised())
 
 
 def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
-    site = Site(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
+    site = PostfixDirectory(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
     done = site.command("lines", *POLICY, *QUARANTINE)
     assert done.returncode == 4
     assert PARTNERS in done.stderr and f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in done.stderr
@@ -283,19 +283,19 @@ def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
     ],
 )
 def test_a_typing_error_that_stops_mail_is_an_error_of_the_nodes_own_check(mistyped, tmp_path):
-    Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {mistyped}")
+    PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {mistyped}")
     first, *_ = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
     assert (first.level, first.setting) == ("error", RECIPIENTS)
 
 
 def test_a_policy_service_without_a_host_is_on_localhost(tmp_path):
     asks = f"check_policy_service inet:12340, {ASK.replace('127.0.0.1:', '')}"
-    assert Site(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {asks}").findings(*POLICY) == []
+    assert PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {asks}").findings(*POLICY) == []
 
 
 def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):
     table = "socketmap:unix:private/maps:clients"
-    site = Site(
+    site = PostfixDirectory(
         tmp_path, f"smtpd_peername_lookup = no\n{RECIPIENTS} = {OWN_CLIENTS}, check_client_access {table}, {ASK}"
     )
     seen, unjudged = site.command("check", *POLICY).stdout.split("Not judged:")
@@ -308,7 +308,11 @@ def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
 {RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}
 {MAIN_LINES.replace("X-Spam: ", "X-Spam(-Flag)?:[[:space:]]*")}"""
     partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
-    said = Site(tmp_path, main, partners + RETURN_PORT + MASTER_LINES).command("check", *POLICY, *QUARANTINE).stdout
+    said = (
+        PostfixDirectory(tmp_path, main, partners + RETURN_PORT + MASTER_LINES)
+        .command("check", *POLICY, *QUARANTINE)
+        .stdout
+    )
     assert "2525/inet lets clients relay" in said
     assert "also acts at submission/inet" in said
     assert "never scanned" in said
@@ -318,7 +322,7 @@ def test_relay_clients_are_not_called_refused_if_another_table_may_permit_them(t
     other = "check_client_access socketmap:unix:private/maps:clients"
     main = f"{RECIPIENTS} = {OWN_CLIENTS}, {other}, reject_unauth_destination, {ASK}"
     partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
-    Site(tmp_path, main, partners)
+    PostfixDirectory(tmp_path, main, partners)
     findings = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
     (problem,) = (each.problem for each in findings if "lets clients relay" in each.problem)
     assert problem.endswith(f"refuses them, unless `{other}` permits them, too.")
@@ -327,14 +331,20 @@ def test_relay_clients_are_not_called_refused_if_another_table_may_permit_them(t
 def test_two_instances_with_one_port_for_released_mail_are_an_error(tmp_path, monkeypatch):
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     (tmp_path / "second").mkdir()
-    first = Site(tmp_path, f"multi_instance_directories = {tmp_path}/second\n{RSPAMD}{MAIN_LINES}", MASTER_LINES)
-    second = Site(tmp_path / "second", RSPAMD + MAIN_LINES, MASTER_LINES)
+    first = PostfixDirectory(
+        tmp_path, f"multi_instance_directories = {tmp_path}/second\n{RSPAMD}{MAIN_LINES}", MASTER_LINES
+    )
+    second = PostfixDirectory(tmp_path / "second", RSPAMD + MAIN_LINES, MASTER_LINES)
     assert first.findings(*QUARANTINE) == second.findings(*QUARANTINE) == [("error", PORT)]
 
 
 def test_a_comment_of_the_lines_has_no_control_character_of_a_table(tmp_path):
     (tmp_path / "rules").write_text("/^X-Spam: Yes/ FILTER quarantine:\x1b[8m\n")
-    lines = Site(tmp_path, f"header_checks = regexp:{tmp_path}/rules").command("lines", *QUARANTINE, "--json").stdout
+    lines = (
+        PostfixDirectory(tmp_path, f"header_checks = regexp:{tmp_path}/rules")
+        .command("lines", *QUARANTINE, "--json")
+        .stdout
+    )
     assert all(each.isprintable() for each in json.loads(lines)["lines"]) and "x1b[8m" in lines
 
 
@@ -343,7 +353,9 @@ def test_the_proxy_learns_of_the_table_changed(tmp_path):
     for name in ("changed", "changed.db", "clients.cidr"):
         (tmp_path / "shared" / name).touch()
     table = f"proxy:cidr:{tmp_path}/shared/clients.cidr"
-    site = Site(tmp_path, f"smtpd_client_restrictions = check_client_access {table}\nproxy_read_maps = {table}")
+    site = PostfixDirectory(
+        tmp_path, f"smtpd_client_restrictions = check_client_access {table}\nproxy_read_maps = {table}"
+    )
     files = ("--files", f"{tmp_path}/shared")
     site.set_up(*files)
     assert site.value("proxy_read_maps") == f"{table}, proxy:hash:{tmp_path}/shared/changed"
@@ -393,7 +405,7 @@ ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reje
 def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
     main, master, lines, note, tmp_path, monkeypatch
 ):
-    monkeypatch.setenv("MAIL_CONFIG", str(Site(tmp_path, main, master).folder))
+    monkeypatch.setenv("MAIL_CONFIG", str(PostfixDirectory(tmp_path, main, master).folder))
     found = move_lines("postgrey", "60000", ASK)
     assert found.main_cf == lines
     notes = [each for each in found.notes if "mistyped address" not in each]  # `test_lines` judges that advice.
@@ -411,13 +423,13 @@ def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
     ],
 )
 def test_the_quarantine_takes_nothing_over_that_has_another_use(main, master, options, words, tmp_path):
-    done = Site(tmp_path, main, master).command("lines", *QUARANTINE, *options)
+    done = PostfixDirectory(tmp_path, main, master).command("lines", *QUARANTINE, *options)
     assert (done.returncode, done.stdout) == (4, "")
     assert words in done.stderr
 
 
 def test_the_rule_moves_behind_a_filter_that_is_added_later(tmp_path):
-    site = Site(tmp_path, ALIASES, RETURN_PORT)
+    site = PostfixDirectory(tmp_path, ALIASES, RETURN_PORT)
     site.set_up(*QUARANTINE)
     site.run("postconf -c . content_filter=smtp:[127.0.0.1]:10024 receive_override_options=no_address_mappings")
     site.set_up(*QUARANTINE)
@@ -438,12 +450,12 @@ def test_mail_from_a_pipe_is_held_wherever_it_may_leave_its_last_filter(program,
 scan unix - n n - - pipe user=nobody argv={program}
 pickup unix n - y 60 1 pickup -o content_filter={next_filter}
 {RETURN_PORT}"""
-    assert f"passes {places}.\n" in Site(tmp_path, "", master).command("lines", *QUARANTINE).stdout
+    assert f"passes {places}.\n" in PostfixDirectory(tmp_path, "", master).command("lines", *QUARANTINE).stdout
 
 
 @pytest.mark.parametrize("setting", ["raftcluster_hold_marked", "quarantine_destination_recipient_limit"])
 def test_a_comment_after_a_value_of_the_lines_is_an_error(setting, tmp_path):
-    site = Site(tmp_path, *SITES["spamc in a pipe"])
+    site = PostfixDirectory(tmp_path, *SITES["spamc in a pipe"])
     site.set_up(*QUARANTINE)
     site.run(f"postconf -c . '{setting} = {site.value(setting)} # ours'")
     assert {level for level, _ in site.findings(*QUARANTINE)} == {"error"}

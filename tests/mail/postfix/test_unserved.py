@@ -12,7 +12,7 @@ import pytest
 
 import raftcluster
 from raftcluster.mail.postfix import extension
-from tests.mail.postfix.site import OWN_CLIENTS, RECIPIENTS, Site
+from tests.mail.postfix.site import OWN_CLIENTS, RECIPIENTS, PostfixDirectory
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
@@ -50,7 +50,7 @@ def test_shared_tables_that_the_node_does_not_write(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
     (shared / "domains.txt").write_text("example.org\n")
-    Site(tmp_path, f"relay_domains = {shared}/domains.txt")
+    PostfixDirectory(tmp_path, f"relay_domains = {shared}/domains.txt")
     with serving(tmp_path) as node:
         node.files.put("domains.txt", "example.org\n")
         assert alarm(node) == "", "no node has written to this folder"
@@ -65,24 +65,28 @@ def test_shared_tables_that_the_node_does_not_write(tmp_path: Path) -> None:
 @pytest.mark.parametrize("has_another_address", [False, True])
 def test_a_policy_server_that_does_not_run(tmp_path: Path, has_another_address: bool) -> None:
     (port,) = free_ports(1)
-    Site(tmp_path, asking(f"inet:127.0.0.1:{port}"))
+    PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}"))
     with serving(tmp_path, policy=f"unix:{tmp_path}/policy" if has_another_address else None) as node:
         assert f"Give the node --policy inet:127.0.0.1:{port}" in alarm(node)
         with socket.create_server(("127.0.0.1", port)):
             assert alarm(node) == "", "another program does the job"
-        Site(tmp_path, asking(f"unix:{tmp_path}/missing"))
+        PostfixDirectory(tmp_path, asking(f"unix:{tmp_path}/missing"))
         assert f"Give the node --policy unix:{tmp_path}/missing" in alarm(node)
-        Site(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=""))
+        PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=""))
         assert alarm(node) == "", "this is the line of another policy service"
-        Site(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=", timeout=10s, default_action=DUNNO"))
+        PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=", timeout=10s, default_action=DUNNO"))
         assert alarm(node) == "", "a node prints another timeout"
-        Site(tmp_path, asking("unix:private/spf"), "spf unix - n n - 0 spawn user=nobody argv=/usr/bin/policyd-spf")
+        PostfixDirectory(
+            tmp_path, asking("unix:private/spf"), "spf unix - n n - 0 spawn user=nobody argv=/usr/bin/policyd-spf"
+        )
         assert alarm(node) == "", "Postfix starts this service"
 
 
 def test_a_quarantine_that_does_not_run(tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    Site(tmp_path, f"header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:{port}}} }}")
+    PostfixDirectory(
+        tmp_path, f"header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:{port}}} }}"
+    )
     with serving(tmp_path) as node:
         assert f"--quarantine 127.0.0.1:{port}" in alarm(node)
         assert "runs no quarantine" in run(tmp_path / "node", "postfix", "check").stdout

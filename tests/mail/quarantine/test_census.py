@@ -25,7 +25,7 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-class Site:
+class HoldingNodes:
     """Three hosts with three held messages. Commands go to the first host."""
 
     def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
@@ -57,16 +57,16 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HoldingNodes]:
     monkeypatch.setattr(copies, "QUARANTINE_RETRY_SECONDS", 0.05)
     monkeypatch.setattr(census, "_PAGE_MESSAGES", 2)
     monkeypatch.setattr(census, "_ROWS", 1)
     monkeypatch.setattr(limits, "QUARANTINE_COPY_SECONDS", 0.0)
     with Cluster(tmp_path, 3, quarantine=("127.0.0.1", 0)) as cluster, ExitStack() as stack:
-        yield Site(cluster, stack)
+        yield HoldingNodes(cluster, stack)
 
 
-def test_damaged_and_lost_messages_are_found_and_named(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_and_lost_messages_are_found_and_named(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     mended, lost, ruined = site.ids
     assert site.verify()[1]["hosts"] == {name: {"intact": 3} for name in site.names}
     assert site.intact(lost) == "yes"
@@ -111,7 +111,7 @@ def test_damaged_and_lost_messages_are_found_and_named(site: Site, monkeypatch: 
     assert (page["lost"], page["unknown"], page["silent"]) == ([], [lost], [site.names[2]])
 
 
-def test_a_host_with_a_smaller_limit_takes_no_mail_from_the_others(site: Site) -> None:
+def test_a_host_with_a_smaller_limit_takes_no_mail_from_the_others(site: HoldingNodes) -> None:
     small = site.cluster[1]
     small.quarantine.configure({"when_full": "evict"})
     small.keeper.store.limit = small.keeper.store.size
@@ -120,7 +120,9 @@ def test_a_host_with_a_smaller_limit_takes_no_mail_from_the_others(site: Site) -
     assert "give all hosts the same --quarantine-size" in small.status()["alarms"]["quarantine-full"]
 
 
-def test_the_files_of_a_host_of_version_0_2_count_as_unchecked(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_files_of_a_host_of_version_0_2_count_as_unchecked(
+    site: HoldingNodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     send = Stream.send
 
     def send_as_0_2(stream: Stream, value: Any, *more: Any, **named: Any) -> None:

@@ -17,8 +17,7 @@ from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, Unkno
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.gateways import Gateway
 from tests.support.helpers import eventually
-from tests.support.served import Cluster as Gateways
-from tests.support.served import Served, retried
+from tests.support.served import Served, ServedCluster, retried
 from tests.support.smtp_server import SmtpServer
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -147,13 +146,13 @@ def released(node: Node, ident: str) -> str:
 
 
 @pytest.fixture
-def gateways(server: SmtpServer, tmp_path: Path) -> Iterator[Gateways]:
+def gateways(server: SmtpServer, tmp_path: Path) -> Iterator[ServedCluster]:
     """Three processes of tests/support/mail_gateway.py that share a folder of messages."""
 
     class Here(Gateway):
         smtp = f"127.0.0.1:{server.port}"
 
-    with Gateways(tmp_path, 3, Here, lab=True) as cluster:
+    with ServedCluster(tmp_path, 3, Here, lab=True) as cluster:
         for _ in range(2):
             cluster.grow()
         eventually(cluster.settled, SECONDS, "they agree")
@@ -161,7 +160,7 @@ def gateways(server: SmtpServer, tmp_path: Path) -> Iterator[Gateways]:
         yield cluster
 
 
-def release_and_kill(gateways: Gateways, server: SmtpServer, moment: str) -> tuple[str, Served, int]:
+def release_and_kill(gateways: ServedCluster, server: SmtpServer, moment: str) -> tuple[str, Served, int]:
     """Release a message at a node that is killed when the SMTP server has read `moment`.
 
     Return the message's id, another node, and the cluster time at which the claim ends.
@@ -204,7 +203,7 @@ def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> di
 
 
 def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
-    gateways: Gateways, server: SmtpServer
+    gateways: ServedCluster, server: SmtpServer
 ) -> None:
     ident, other, until = release_and_kill(gateways, server, "DATA")
     done = release_when_the_claim_has_ended(other, ident, until)
@@ -217,7 +216,7 @@ def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
 
 
 @pytest.mark.slow
-def test_a_kill_between_answer_and_commit_delivers_at_most_twice(gateways: Gateways, server: SmtpServer) -> None:
+def test_a_kill_between_answer_and_commit_delivers_at_most_twice(gateways: ServedCluster, server: SmtpServer) -> None:
     """The only way to a second delivery: see the quarantine's DESIGN.md."""
     ident, other, until = release_and_kill(gateways, server, ".")
     done = release_when_the_claim_has_ended(other, ident, until)

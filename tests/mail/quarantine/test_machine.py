@@ -41,7 +41,7 @@ def content(number: int, recipients: int = 2, lifetime: int = 100_000) -> Conten
     return Content(number.to_bytes(16, "big"), envelope.values(), digest, 10, f"ref/{number}", "", lifetime, "mx1")
 
 
-class Cluster(LocalHost):
+class QuarantineHost(LocalHost):
     def __init__(self) -> None:
         super().__init__([QuarantineMachine()])
         self.rows = self.tables["quarantine"]
@@ -62,11 +62,11 @@ class Cluster(LocalHost):
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster()
+def cluster() -> QuarantineHost:
+    return QuarantineHost()
 
 
-def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
+def test_inspect_accepts_written_rows_only(cluster: QuarantineHost) -> None:
     machine = QuarantineMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     ident = cluster.capture(1)
@@ -81,7 +81,7 @@ def test_inspect_accepts_written_rows_only(cluster: Cluster) -> None:
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_a_second_claim_is_rejected_with_holder_and_end(cluster: Cluster) -> None:
+def test_a_second_claim_is_rejected_with_holder_and_end(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     token = cluster.claim(ident)
     with pytest.raises(Rejected, match=r"claimed by n1\.test until 1750000010000 ms .* for 10 s") as caught:
@@ -96,7 +96,7 @@ def test_a_second_claim_is_rejected_with_holder_and_end(cluster: Cluster) -> Non
     assert message.delivered == 1 and read_release(cluster.rows, message, 1).deliveries == 1
 
 
-def test_a_failed_release_can_be_claimed_again(cluster: Cluster) -> None:
+def test_a_failed_release_can_be_claimed_again(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     assert cluster.finish(ident, cluster.claim(ident), delivered=False)
     assert cluster.state(ident) == "failed"
@@ -104,7 +104,7 @@ def test_a_failed_release_can_be_claimed_again(cluster: Cluster) -> None:
     assert cluster.state(ident) == "delivered"
 
 
-def test_a_late_delivery_counts_after_its_claim_has_ended(cluster: Cluster) -> None:
+def test_a_late_delivery_counts_after_its_claim_has_ended(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.now += 9_999
@@ -125,7 +125,7 @@ def test_a_late_delivery_counts_after_its_claim_has_ended(cluster: Cluster) -> N
     assert (release.deliveries, release.delivered_by, release.claims) == (2, first, 2)
 
 
-def test_an_outcome_without_a_claim_is_rejected(cluster: Cluster) -> None:
+def test_an_outcome_without_a_claim_is_rejected(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     for token in (0, 1, -1, True, "1", None, 2**70):
         with pytest.raises((Rejected, OverflowError)):
@@ -133,7 +133,7 @@ def test_an_outcome_without_a_claim_is_rejected(cluster: Cluster) -> None:
     assert cluster.state(ident) == "held"
 
 
-def test_unknown_ids_and_recipient_numbers(cluster: Cluster) -> None:
+def test_unknown_ids_and_recipient_numbers(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     for number in (0, 3, -1, 65_537, True, "1", None):
         with pytest.raises(Rejected, match="recipients 1 to 2") as caught:
@@ -147,7 +147,7 @@ def test_unknown_ids_and_recipient_numbers(cluster: Cluster) -> None:
         cluster.claim(b"x")
 
 
-def test_a_repeated_capture_changes_nothing(cluster: Cluster) -> None:
+def test_a_repeated_capture_changes_nothing(cluster: QuarantineHost) -> None:
     cluster.capture(1)
     before = cluster.rows.image()
     cluster.capture(1)
@@ -157,7 +157,7 @@ def test_a_repeated_capture_changes_nothing(cluster: Cluster) -> None:
     assert cluster.rows.image() == before
 
 
-def test_a_full_quarantine_rejects_and_evicts_nothing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_quarantine_rejects_and_evicts_nothing(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 3)
     kept = [cluster.capture(number) for number in range(3)]
     with pytest.raises(Rejected, match="full: 3 messages") as caught:
@@ -173,7 +173,7 @@ def test_a_full_quarantine_rejects_and_evicts_nothing(cluster: Cluster, monkeypa
         cluster.capture(5)
 
 
-def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: Cluster) -> None:
+def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: QuarantineHost) -> None:
     for number in range(5):
         ident = cluster.capture(number, lifetime=10_000 + number)
         cluster.finish(ident, cluster.claim(ident, ms=1_000))
@@ -191,7 +191,7 @@ def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: Cluster)
     assert read_usage(cluster.rows) == (0, 0)
 
 
-def test_a_claimed_message_is_not_discarded(cluster: Cluster) -> None:
+def test_a_claimed_message_is_not_discarded(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     cluster.claim(ident, 2)
     with pytest.raises(Rejected, match="claimed by"):
@@ -200,7 +200,7 @@ def test_a_claimed_message_is_not_discarded(cluster: Cluster) -> None:
     assert cluster.propose("quarantine", ["discard", ident, "admin", "n1.test"])
 
 
-def test_pages_are_limited_in_messages_and_bytes(cluster: Cluster) -> None:
+def test_pages_are_limited_in_messages_and_bytes(cluster: QuarantineHost) -> None:
     made = [cluster.capture(number, recipients=20) for number in range(10)]
     for limit, most in ((3, 10_000), (100, 1_000), (1, 1), (100, 10**6)):
         found, after = list[bytes](), b""
@@ -244,13 +244,13 @@ def test_pages_are_limited_in_messages_and_bytes(cluster: Cluster) -> None:
         ["discard", b"x" * 16],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: Cluster, command: Any) -> None:
+def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: QuarantineHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("quarantine", command)
     assert not any(cluster.rows.rows.values())
 
 
-def test_a_limited_number_of_acts_is_kept(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_limited_number_of_acts_is_kept(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
     ident = cluster.capture(1)
     first = cluster.claim(ident)
@@ -278,7 +278,7 @@ class Model(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.one, self.other = Cluster(), Cluster()
+        self.one, self.other = QuarantineHost(), QuarantineHost()
         self.messages: dict[bytes, dict[int, list[Any]]] = {}
         """id -> recipient -> [state, last token, until, deliveries]"""
         self.expires: dict[bytes, int] = {}
@@ -383,7 +383,7 @@ def test_against_a_plain_model_on_two_nodes() -> None:
     run_state_machine_as_test(Model, settings=settings(settings.default, stateful_step_count=40))
 
 
-def test_of_two_who_release_again_after_the_same_delivery_only_one_delivers(cluster: Cluster) -> None:
+def test_of_two_who_release_again_after_the_same_delivery_only_one_delivers(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.finish(ident, first)

@@ -27,7 +27,7 @@ PLAIN = b"From: boss@example.net\r\nSubject: hello\r\n\r\nText\r\n"
 INFECTED = b"X-Virus-Status: Infected (Eicar-Signature)\r\n" + PLAIN
 
 
-class Site:
+class WatchedQuarantine:
     """A quarantine on one host, with the features that it has asked for and the deliveries that it has made."""
 
     def __init__(self) -> None:
@@ -74,11 +74,11 @@ class Site:
 
 
 @pytest.fixture
-def site() -> Site:
-    return Site()
+def site() -> WatchedQuarantine:
+    return WatchedQuarantine()
 
 
-def test_settings_are_changed_restored_and_audited(site: Site) -> None:
+def test_settings_are_changed_restored_and_audited(site: WatchedQuarantine) -> None:
     site.hold()
     assert site.quarantine.settings() == (30 * 86_400, 100_000, "wait")
     assert site.features == []
@@ -108,13 +108,13 @@ def test_settings_are_changed_restored_and_audited(site: Site) -> None:
         {"size": "5G"},
     ],
 )
-def test_an_invalid_setting_is_refused_and_enables_no_feature(site: Site, changes: dict[str, Any]) -> None:
+def test_an_invalid_setting_is_refused_and_enables_no_feature(site: WatchedQuarantine, changes: dict[str, Any]) -> None:
     with pytest.raises(Rejected, match="give"):
         site.quarantine.configure(changes)
     assert site.features == []
 
 
-def test_a_changed_retention_holds_for_all_held_mail(site: Site) -> None:
+def test_a_changed_retention_holds_for_all_held_mail(site: WatchedQuarantine) -> None:
     old = [site.hold() for _ in range(260)]
     own_lifetime = site.hold(lifetime=100 * 86_400)
     site.quarantine.configure({"retention": "60d"})
@@ -132,7 +132,7 @@ def test_a_changed_retention_holds_for_all_held_mail(site: Site) -> None:
     assert site.held() == [own_lifetime]
 
 
-def test_a_host_carries_a_changed_retention_through_in_an_idle_cluster(site: Site, tmp_path: Path) -> None:
+def test_a_host_carries_a_changed_retention_through_in_an_idle_cluster(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(501)]
     site.quarantine.configure({"retention": "60d"})
     StoreRoom(site.host, store_with(tmp_path, [], 1)).apply_retention()
@@ -140,7 +140,7 @@ def test_a_host_carries_a_changed_retention_through_in_an_idle_cluster(site: Sit
     assert newest.expires - newest.captured == 60 * DAY
 
 
-def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is_room(site: Site) -> None:
+def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is_room(site: WatchedQuarantine) -> None:
     site.quarantine.configure({"messages": 10})
     ids = [site.hold() for _ in range(8)]
     assert site.alarm() == ""
@@ -157,7 +157,9 @@ def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is
     assert site.alarm() == ""
 
 
-def test_the_room_for_envelopes_has_an_alarm_and_eviction(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_room_for_envelopes_has_an_alarm_and_eviction(
+    site: WatchedQuarantine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     many = [f"recipient-{number}@example.org" for number in range(200)]
     small = site.hold()
     large = site.hold("a@example.net", *many)
@@ -170,7 +172,7 @@ def test_the_room_for_envelopes_has_an_alarm_and_eviction(site: Site, monkeypatc
     assert site.held() == [newest]
 
 
-def test_the_oldest_gives_way_by_choice_but_never_under_a_claim(site: Site) -> None:
+def test_the_oldest_gives_way_by_choice_but_never_under_a_claim(site: WatchedQuarantine) -> None:
     site.quarantine.configure({"messages": 2, "when_full": "evict"})
     first = site.hold()
     second = site.hold()
@@ -186,7 +188,7 @@ def test_the_oldest_gives_way_by_choice_but_never_under_a_claim(site: Site) -> N
     assert site.held() == [first, third]
 
 
-def test_a_host_evicts_nothing_unless_the_settings_say_so(site: Site) -> None:
+def test_a_host_evicts_nothing_unless_the_settings_say_so(site: WatchedQuarantine) -> None:
     ident = site.hold()
     assert site.host.propose(NAME, ["evict", [bytes.fromhex(ident)], "mx1"]) == []
     assert site.held() == [ident]
@@ -201,7 +203,7 @@ def store_with(folder: Path, ids: list[str], messages: int) -> MessageStore:
     return store
 
 
-def test_a_full_host_evicts_no_more_than_it_needs(site: Site, tmp_path: Path) -> None:
+def test_a_full_host_evicts_no_more_than_it_needs(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(25)]
     site.claim(ids[0])
     store = store_with(tmp_path, ids, 25)
@@ -217,7 +219,7 @@ def test_a_full_host_evicts_no_more_than_it_needs(site: Site, tmp_path: Path) ->
     assert room.alarm() == ""
 
 
-def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: Site, tmp_path: Path) -> None:
+def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(10)]
     site.quarantine.configure({"when_full": "evict"})
     room = StoreRoom(site.host, store_with(tmp_path, ids[-3:], 3))
@@ -226,7 +228,7 @@ def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: Site, t
     assert "lacks the oldest messages" in room.alarm()
 
 
-def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site: Site) -> None:
+def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site: WatchedQuarantine) -> None:
     for _ in range(300):
         site.hold()
     site.quarantine.configure({"messages": 2, "when_full": "evict"})
@@ -234,7 +236,7 @@ def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site
     assert site.held() == newest
 
 
-def test_many_are_discarded_with_few_acts_and_a_claimed_one_stays(site: Site) -> None:
+def test_many_are_discarded_with_few_acts_and_a_claimed_one_stays(site: WatchedQuarantine) -> None:
     ids = [site.hold() for _ in range(252)]
     site.claim(ids[0])
     assert site.quarantine.discard_many([*ids, ids[-1], "0" * 32]) == (251, [ids[0]])
@@ -246,7 +248,7 @@ def test_many_are_discarded_with_few_acts_and_a_claimed_one_stays(site: Site) ->
     ]
 
 
-def test_a_selection_takes_whole_addresses_and_domains_of_the_envelope(site: Site) -> None:
+def test_a_selection_takes_whole_addresses_and_domains_of_the_envelope(site: WatchedQuarantine) -> None:
     ann = site.hold("News@example.net", ANN)
     joann = site.hold("fakenews@example.net", "joann@example.org")
     longer = site.hold("news@example.net.example.com", "ann+shop@example.org")
@@ -264,7 +266,7 @@ def test_a_selection_takes_whole_addresses_and_domains_of_the_envelope(site: Sit
             site.selected(**terms)
 
 
-def test_a_release_of_many_goes_to_the_named_recipient_and_leaves_out_malware(site: Site) -> None:
+def test_a_release_of_many_goes_to_the_named_recipient_and_leaves_out_malware(site: WatchedQuarantine) -> None:
     shared = site.hold("a@example.net", "gone@example.org", BOB, ANN)
     infected = site.hold(message=INFECTED)
     outcomes = site.quarantine.release_many([shared, infected, "0" * 32], recipient=ANN)

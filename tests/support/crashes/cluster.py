@@ -45,7 +45,7 @@ class Refused(Exception):
         self.code = code
 
 
-class Cluster:
+class CrashingCluster:
     """Nodes 0, 1, ... by number. Use as a context manager: leaving ends all processes. Not thread-safe.
 
     `places` are directories that exist, for a node's data each; `addresses` are any free ones, unless the
@@ -77,7 +77,7 @@ class Cluster:
         self._names = [f"node{number}" for number in range(self.size)]
         self.addresses = list(addresses or [("127.0.0.1", port) for port in free_ports(self.size)])
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> CrashingCluster:
         return self
 
     def __exit__(

@@ -11,27 +11,27 @@ from contextlib import suppress
 from subprocess import TimeoutExpired
 
 from raftcluster.internal import limits
-from tests.support.crashes.cluster import ANSWER_SECONDS, Cluster
+from tests.support.crashes.cluster import ANSWER_SECONDS, CrashingCluster
 from tests.support.helpers import eventually
 
 
-def dies(cluster: Cluster, victim: int) -> None:
+def dies(cluster: CrashingCluster, victim: int) -> None:
     assert cluster.bury(victim) == -signal.SIGKILL, cluster.log(victim).read_text()[-4000:]
 
 
-def other(cluster: Cluster, victim: int) -> int:
+def other(cluster: CrashingCluster, victim: int) -> int:
     """Another one that runs."""
     return next(number for number in sorted(cluster.nodes) if number != victim)
 
 
-def write(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+def write(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Nothing but writing."""
     cluster.arm(victim, failpoint, count)
     dies(cluster, victim)
     return None
 
 
-def campaign(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+def campaign(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Leadership is handed to the victim."""
     asked = other(cluster, victim)
     cluster.insist(asked, "transfer", cluster.ids[asked])
@@ -49,7 +49,7 @@ def campaign(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> i
     return None
 
 
-def vote(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+def vote(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Pass leadership to and fro between the other two nodes, until the victim votes and dies at the failpoint.
 
     The others are a majority without the victim. One transfer may not be enough: all nodes write, and the victim owes
@@ -69,7 +69,7 @@ def vote(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int |
     return None
 
 
-def fall_behind(cluster: Cluster, node: int) -> None:
+def fall_behind(cluster: CrashingCluster, node: int) -> None:
     """It is away until no other node has the entries that it lacks."""
     cluster.crash([node])
     leader = cluster.leader()
@@ -82,7 +82,7 @@ def fall_behind(cluster: Cluster, node: int) -> None:
     eventually(forgotten, ANSWER_SECONDS, "the log is cut")
 
 
-def receive(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+def receive(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """The victim gets a snapshot."""
     fall_behind(cluster, victim)
     cluster.launch(victim, f"{failpoint}:{count}")
@@ -90,7 +90,7 @@ def receive(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> in
     return None
 
 
-def send(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+def send(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Another node gets a snapshot from the victim."""
     behind = other(cluster, victim)
     fall_behind(cluster, behind)
@@ -102,7 +102,7 @@ def send(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int |
     return None
 
 
-def rotate(cluster: Cluster, victim: int, failpoint: str, count: int = 1) -> int | None:
+def rotate(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """A new certificate hierarchy."""
     asked = other(cluster, victim)
     cluster.arm(victim, failpoint, count)

@@ -6,7 +6,7 @@ import re
 from random import Random
 
 from tests.e2e.mail_hosts.sites import site as names
-from tests.e2e.mail_hosts.sites.site import DOMAIN, PARTNER, Site, smtpd
+from tests.e2e.mail_hosts.sites.site import DOMAIN, PARTNER, SiteSettings, smtpd
 
 OWN = ["permit_mynetworks", "permit_sasl_authenticated"]
 PARTS = ("sender", "recipient")
@@ -39,21 +39,21 @@ SPACED_SUBJECTS = [f"{{/^Subject:.*{space}/ REJECT padded}}" for space in ("    
 LOOK_UPS = [f"check_{part}{kind}_access" for part in ("client", "helo", *PARTS) for kind in ("", "", "", "_a", "_mx")]
 
 
-def generate(seed: int) -> Site:
+def generate(seed: int) -> SiteSettings:
     return _Composer(Random(seed)).compose()
 
 
 class _Composer:
     def __init__(self, random: Random) -> None:
         self.random = random
-        self.site = Site()
+        self.site = SiteSettings()
         self.main = self.site.main
         self.entrance: dict[str, str] = {}
 
     def chance(self, share: float) -> bool:
         return self.random.random() < share
 
-    def compose(self) -> Site:
+    def compose(self) -> SiteSettings:
         site = self.site
         if self.chance(0.2):
             site.services |= {names.POSTSCREEN: {}, names.BEHIND_POSTSCREEN: self.entrance}

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from tests.e2e.hosts import Hosts
-from tests.e2e.mail_hosts.sites.site import DOMAIN, MAILBOXES, SINK, Site
+from tests.e2e.mail_hosts.sites.site import DOMAIN, MAILBOXES, SINK, SiteSettings
 from tests.support.helpers import eventually
 
 BASE = {
@@ -94,9 +94,9 @@ class Instance:
         (home / "queue" / "etc").mkdir()
         request = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={DOMAIN} -keyout key.pem -out certificate.pem"
         subprocess.run(request.split(), cwd=self.directory, check=True, capture_output=True)
-        self.configure(Site())
+        self.configure(SiteSettings())
 
-    def configure(self, site: Site) -> None:
+    def configure(self, site: SiteSettings) -> None:
         self.stop()
         places = {
             "myhostname": f"{self._home.name}.{DOMAIN}",

@@ -7,7 +7,7 @@ services are the stand-ins of these tests, and TLS is left out.
 from __future__ import annotations
 
 from tests.e2e.mail_hosts.sites import site as names
-from tests.e2e.mail_hosts.sites.site import Site, smtpd
+from tests.e2e.mail_hosts.sites.site import SiteSettings, smtpd
 
 OWN = "permit_mynetworks permit_sasl_authenticated"
 BARRIER = "reject_unauth_destination"
@@ -32,13 +32,15 @@ def _return_port(options: str = "", port: int = names.RETURN) -> dict[str, dict[
     return {names.SCAN: {}, smtpd(f"127.0.0.1:{port}"): overrides}
 
 
-def _site(marker: str, main: dict[str, str], services: dict[str, dict[str, str]]) -> Site:
+def _site(marker: str, main: dict[str, str], services: dict[str, dict[str, str]]) -> SiteSettings:
     submission = {smtpd("submission"): _lists(client="permit_sasl_authenticated,reject")}
-    return Site({"virtual_alias_maps": names.ALIASES} | main, submission | services, ports=[25, 587], marker=marker)
+    return SiteSettings(
+        {"virtual_alias_maps": names.ALIASES} | main, submission | services, ports=[25, 587], marker=marker
+    )
 
 
 SITES = {
-    "Debian": Site(_lists(relay=f"{OWN} defer_unauth_destination"), SMTP),
+    "Debian": SiteSettings(_lists(relay=f"{OWN} defer_unauth_destination"), SMTP),
     "docker-mailserver": _site(
         "client",
         _lists(client=f"{OWN} {BARRIER}", sender="$senders", recipient=f"{OWN} {BARRIER} reject_invalid_helo_hostname")
@@ -91,7 +93,7 @@ SITES = {
         | {names.BEHIND_POSTSCREEN: {"smtpd_proxy_filter": f"inet:[127.0.0.1]:{names.SCANNER}"}}
         | _return_port(),
     ),
-    "Proxmox Mail Gateway": Site(
+    "Proxmox Mail Gateway": SiteSettings(
         _lists(recipient=f"permit_mynetworks {BARRIER} check_recipient_access inline:{{a@b=OK}}")
         | {"content_filter": FILTER},
         SCREENED

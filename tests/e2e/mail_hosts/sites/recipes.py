@@ -20,7 +20,7 @@ from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.instance import Instance
 from tests.e2e.mail_hosts.sites.pieces import Piece
-from tests.e2e.mail_hosts.sites.site import Site
+from tests.e2e.mail_hosts.sites.site import SiteSettings
 from tests.e2e.mail_hosts.sites.trial import FEATURES, Caller, Observation, Trial
 from tests.e2e.mail_hosts.sites.world import World
 
@@ -34,7 +34,7 @@ class Recipe:
     pieces: list[Piece]
     apply: Callable[..., None]
     """This gets the trial, and the text of each piece."""
-    conditions: list[Callable[[Site], bool]]
+    conditions: list[Callable[[SiteSettings], bool]]
     feature: str = "greylisting"
     """This one of `FEATURES` must work afterwards. Without any, all mail must go as before."""
     undo: Piece | None = None
@@ -85,46 +85,46 @@ class RecipeTrial(Trial):
 # These functions say which sites a text addresses.
 
 
-def _spelled_out(site: Site, text: str) -> str:
+def _spelled_out(site: SiteSettings, text: str) -> str:
     """Return a list in lower case, with the content of its variables, classes and tables."""
     text = re.sub(r"\b(?:part|own)\d+", lambda name: _spelled_out(site, site.main[name[0]]), text)
     return re.sub(r"t\d+\.\w+", lambda name: site.files[name[0]].replace("\\", ""), text).lower()
 
 
-def _lists(site: Site, name: str) -> list[str]:
+def _lists(site: SiteSettings, name: str) -> list[str]:
     return [_spelled_out(site, each[name]) for each in (site.main, *site.services.values()) if name in each]
 
 
-def _entrance(site: Site) -> dict[str, str]:
+def _entrance(site: SiteSettings) -> dict[str, str]:
     return site.services.get(names.BEHIND_POSTSCREEN) or site.services.get(names.smtpd("smtp"), {})
 
 
-def has_no_restrictions(site: Site) -> bool:
+def has_no_restrictions(site: SiteSettings) -> bool:
     return not any(name.endswith("_restrictions") for each in (site.main, *site.services.values()) for name in each)
 
 
-def has_no_recipient_list(site: Site) -> bool:
+def has_no_recipient_list(site: SiteSettings) -> bool:
     return not site.main.get(RECIPIENTS)
 
 
-def has_no_relay_list(site: Site) -> bool:
+def has_no_relay_list(site: SiteSettings) -> bool:
     return RELAYING not in site.main
 
 
-def has_lists_in_main_cf(site: Site) -> bool:
+def has_lists_in_main_cf(site: SiteSettings) -> bool:
     return RECIPIENTS not in _entrance(site)
 
 
-def has_usual_relay_clients(site: Site) -> bool:
+def has_usual_relay_clients(site: SiteSettings) -> bool:
     lists = " ".join(_lists(site, RELAYING) + _lists(site, RECIPIENTS))
     return names.PARTNER not in lists and not any("mynetworks" in each for each in site.services.values())
 
 
-def refuses_unknown_recipients(site: Site) -> bool:
+def refuses_unknown_recipients(site: SiteSettings) -> bool:
     return "smtpd_reject_unlisted_recipient" not in site.main and "discard" not in " ".join(_lists(site, RELAYING))
 
 
-def has_list_with_open_end(site: Site) -> bool:
+def has_list_with_open_end(site: SiteSettings) -> bool:
     """Return True if the list permits the site's own networks, and incoming mail gets to its end."""
     text = _spelled_out(site, site.main.get(RECIPIENTS, "")).replace("permit_mynetworks, reject }", "}")
     text = text.replace("permit_mynetworks, reject\n", "")  # That is the action of a table.
@@ -132,7 +132,7 @@ def has_list_with_open_end(site: Site) -> bool:
     return "permit_mynetworks" in text and not accepts_earlier
 
 
-def has_only_rspamd(site: Site) -> bool:
+def has_only_rspamd(site: SiteSettings) -> bool:
     has_filter = names.SCAN in site.services or names.PIPE in site.services
     return _lists(site, "smtpd_milters") == [names.SPAM_MILTER] and not has_filter
 

@@ -29,7 +29,7 @@ OTHER_POLICY = "inet:127.0.0.1:7777"
 
 
 @dataclass
-class Site:
+class SiteSettings:
     """What a site has beyond the base of `instance`."""
 
     main: dict[str, str] = field(default_factory=dict)

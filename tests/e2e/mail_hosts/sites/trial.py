@@ -33,7 +33,7 @@ from tests.e2e.mail_hosts.sites.site import (
     INFO,
     OTHER_SINK,
     UNKNOWN,
-    Site,
+    SiteSettings,
     smtpd,
 )
 from tests.e2e.mail_hosts.sites.stand_ins import VIRUS, Arrival
@@ -64,7 +64,7 @@ class Observation(NamedTuple):
 
 
 class Trial:
-    def __init__(self, world: World, site: Site, seed: int, typing_errors: int = 2) -> None:
+    def __init__(self, world: World, site: SiteSettings, seed: int, typing_errors: int = 2) -> None:
         self.typing_errors = typing_errors
         self.world = world
         self.site = site
@@ -116,7 +116,7 @@ class Trial:
         if site.has_second_instance:
             site = replace(site, main={**site.main, "multi_instance_directories": str(world.second.directory)})
             main = {"virtual_transport": f"smtp:[127.0.0.1]:{OTHER_SINK}"}
-            world.second.configure(Site(main, {smtpd(2600): {}}))
+            world.second.configure(SiteSettings(main, {smtpd(2600): {}}))
             instances.append(world.second)
         world.primary.configure(site)
         world.backup.configure(backup_mx(world))
@@ -268,14 +268,14 @@ def _declined(lines: str) -> set[str]:
     return {feature for feature in FEATURES if f"# {feature.title()}:" not in lines}
 
 
-def _is_exempted(site: Site, lines: str) -> bool:
+def _is_exempted(site: SiteSettings, lines: str) -> bool:
     return f"{site.mailbox_table} accepts are not greylisted" in lines and bool(site.mailbox_table)
 
 
-def backup_mx(world: World) -> Site:
+def backup_mx(world: World) -> SiteSettings:
     main = {"virtual_mailbox_domains": "", "virtual_mailbox_maps": "", "relay_domains": DOMAIN}
     main["smtp_tls_security_level"] = "may"
-    return Site(main | {"relay_transport": f"relay:[{world.hosts.address(1)}]"}, {smtpd("smtp"): {}})
+    return SiteSettings(main | {"relay_transport": f"relay:[{world.hosts.address(1)}]"}, {smtpd("smtp"): {}})
 
 
 def _relays(codes: tuple[int, ...]) -> bool:

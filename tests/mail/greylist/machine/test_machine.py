@@ -59,7 +59,7 @@ def change(changes: Any, expected: Any = None, author: Any = "me", reason: Any =
     return ["settings", changes, author, reason, expected, "mx1"]
 
 
-class Cluster(LocalHost):
+class GreylistHost(LocalHost):
     """One greylist, and what the tests look at."""
 
     def __init__(self) -> None:
@@ -87,15 +87,15 @@ class Cluster(LocalHost):
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    return Cluster()
+def cluster() -> GreylistHost:
+    return GreylistHost()
 
 
 def test_is_a_state_machine() -> None:
     assert isinstance(GreylistMachine(), StateMachine)
 
 
-def test_a_triplet_waits_then_passes(cluster: Cluster) -> None:
+def test_a_triplet_waits_then_passes(cluster: GreylistHost) -> None:
     began = cluster.now
     assert cluster.check(1) == ["defer", began, False, DELAY, 0]
     cluster.now = began + DELAY - 1
@@ -111,7 +111,7 @@ def test_a_triplet_waits_then_passes(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("flags", "extended"), [(0, True), (NULL_SENDER, False)])
-def test_life_is_extended_by_every_mail_but_the_null_senders(cluster: Cluster, flags: int, extended: bool) -> None:
+def test_life_is_extended_by_every_mail_but_the_null_senders(cluster: GreylistHost, flags: int, extended: bool) -> None:
     cluster.check(1, flags=flags)
     cluster.now += DELAY
     passed_at = cluster.now
@@ -122,7 +122,7 @@ def test_life_is_extended_by_every_mail_but_the_null_senders(cluster: Cluster, f
     assert cluster.check(1, flags=flags)[0] == ("pass" if extended else "defer")
 
 
-def test_a_retry_after_the_window_begins_a_new_wait_and_new_counters(cluster: Cluster) -> None:
+def test_a_retry_after_the_window_begins_a_new_wait_and_new_counters(cluster: GreylistHost) -> None:
     began = cluster.now
     cluster.check(1)
     cluster.now = began + WINDOW
@@ -133,7 +133,7 @@ def test_a_retry_after_the_window_begins_a_new_wait_and_new_counters(cluster: Cl
     assert cluster.indexed() == [key(1)], "its place in the index is still the first one"
 
 
-def test_privacy_keeps_no_triplet_and_takes_away_a_kept_one(cluster: Cluster) -> None:
+def test_privacy_keeps_no_triplet_and_takes_away_a_kept_one(cluster: GreylistHost) -> None:
     cluster.check(1)
     assert cluster.record(1).triplet == b"triplet"
     hashed = HEAD.pack(0, key(1), NODE, HASHED) + b"c" * 16
@@ -143,7 +143,7 @@ def test_privacy_keeps_no_triplet_and_takes_away_a_kept_one(cluster: Cluster) ->
     assert cluster.record(1).triplet == b""
 
 
-def test_counters_stop_at_their_greatest_value(cluster: Cluster) -> None:
+def test_counters_stop_at_their_greatest_value(cluster: GreylistHost) -> None:
     full = Record(cluster.now, cluster.now, cluster.now + WINDOW, False, ((NODE, COUNT_MAX, COUNT_MAX),), b"t")
     cluster.rows.put(RECORDS, key(1), full.pack())
     cluster.check(1)
@@ -152,7 +152,7 @@ def test_counters_stop_at_their_greatest_value(cluster: Cluster) -> None:
     assert cluster.record(1).counters == ((NODE, COUNT_MAX, COUNT_MAX),)
 
 
-def test_a_record_that_was_seen_by_too_many_nodes_counts_no_further(cluster: Cluster) -> None:
+def test_a_record_that_was_seen_by_too_many_nodes_counts_no_further(cluster: GreylistHost) -> None:
     counters = tuple((b"n%07d" % number, 1, 0) for number in range(NODES_MAX))
     cluster.rows.put(
         RECORDS, key(1), Record(cluster.now, cluster.now, cluster.now + WINDOW, False, counters, b"t").pack()
@@ -189,7 +189,7 @@ def test_a_record_that_was_seen_by_too_many_nodes_counts_no_further(cluster: Clu
         change({"lab": "x"}),
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: Cluster, command: Any) -> None:
+def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: GreylistHost, command: Any) -> None:
     cluster.check(7)
     before = cluster.rows.image()
     with pytest.raises(Rejected):
@@ -200,7 +200,7 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: Cluster, co
 # --- settings
 
 
-def test_settings_are_changed_together_and_recorded(cluster: Cluster) -> None:
+def test_settings_are_changed_together_and_recorded(cluster: GreylistHost) -> None:
     assert cluster.propose("greylist", change({"delay": 300, "window": 7200})) == 1
     assert cluster.propose("greylist", change({"window": None, "text": "Wait %s s"}, expected=1)) == 2
     assert (read_settings(cluster.rows).revision, read_settings(cluster.rows).changes) == (
@@ -213,20 +213,20 @@ def test_settings_are_changed_together_and_recorded(cluster: Cluster) -> None:
     assert read_settings_history(cluster.rows, 1) == [newest]
 
 
-def test_invalid_settings_change_nothing(cluster: Cluster) -> None:
+def test_invalid_settings_change_nothing(cluster: GreylistHost) -> None:
     cluster.propose("greylist", change({"window": 7200}))
     with pytest.raises(Rejected, match=r"window of 7200 s .* delay of 7200 s"):
         cluster.propose("greylist", change({"delay": 7200}))
     assert (read_settings(cluster.rows).revision, read_settings(cluster.rows).changes) == (1, {"window": 7200})
 
 
-def test_settings_can_be_compared_and_set(cluster: Cluster) -> None:
+def test_settings_can_be_compared_and_set(cluster: GreylistHost) -> None:
     with pytest.raises(Rejected, match="at revision 0, not 3") as caught:
         cluster.propose("greylist", change({"delay": 300}, expected=3))
     assert caught.value.code == "revision-mismatch"
 
 
-def test_history_of_settings_is_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_of_settings_is_bounded(cluster: GreylistHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 5)
     for number in range(12):
         cluster.propose("greylist", change({"delay": 100 + number}))
@@ -234,7 +234,7 @@ def test_history_of_settings_is_bounded(cluster: Cluster, monkeypatch: pytest.Mo
     assert len(cluster.rows.rows[SETTINGS]) == 6
 
 
-def test_a_check_under_older_settings_changes_nothing_and_returns_the_new_ones(cluster: Cluster) -> None:
+def test_a_check_under_older_settings_changes_nothing_and_returns_the_new_ones(cluster: GreylistHost) -> None:
     cluster.propose("greylist", change({"delay": 300}))
     before = cluster.rows.image()
     assert cluster.check(1, revision=0) == ["settings", 1, {"delay": 300}]
@@ -242,13 +242,13 @@ def test_a_check_under_older_settings_changes_nothing_and_returns_the_new_ones(c
     assert cluster.check(1, revision=1)[3] == 300_000
 
 
-def test_settings_hold_from_the_next_operation_of_the_same_entry_on(cluster: Cluster) -> None:
+def test_settings_hold_from_the_next_operation_of_the_same_entry_on(cluster: GreylistHost) -> None:
     commands = [check(1), change({"delay": 300}), check(2, revision=1)]
     first, revision, second = map(spoken, cluster.entry("greylist", commands))
     assert (first[3], revision, second[3]) == (DELAY, 1, 300_000)
 
 
-def test_new_settings_leave_waits_that_have_begun_their_window(cluster: Cluster) -> None:
+def test_new_settings_leave_waits_that_have_begun_their_window(cluster: GreylistHost) -> None:
     cluster.check(1)
     expires = cluster.record(1).expires
     cluster.propose("greylist", change({"delay": 60, "window": 120}))
@@ -257,15 +257,15 @@ def test_new_settings_leave_waits_that_have_begun_their_window(cluster: Cluster)
     assert cluster.record(1).expires > expires
 
 
-def test_settings_are_those_of_the_tables_also_after_a_snapshot_took_their_place(cluster: Cluster) -> None:
+def test_settings_are_those_of_the_tables_also_after_a_snapshot_took_their_place(cluster: GreylistHost) -> None:
     cluster.check(1)
-    ahead = Cluster()
+    ahead = GreylistHost()
     ahead.propose("greylist", change({"delay": 300}))
     cluster.rows.rows = ahead.rows.rows
     assert cluster.check(2) == ["settings", 1, {"delay": 300}]
 
 
-def test_lab_can_only_be_set_before_the_first_check(cluster: Cluster) -> None:
+def test_lab_can_only_be_set_before_the_first_check(cluster: GreylistHost) -> None:
     assert cluster.propose("greylist", change({"lab": True, "delay": 3})) == 1
     assert cluster.propose("greylist", change({"lab": True, "delay": 2})) == 2
     with pytest.raises(Rejected, match="lab cluster"):
@@ -274,7 +274,7 @@ def test_lab_can_only_be_set_before_the_first_check(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("earlier", [check(1), change({"delay": 100}), change({"lab": False})])
-def test_a_cluster_in_use_cannot_become_a_lab(cluster: Cluster, earlier: Any) -> None:
+def test_a_cluster_in_use_cannot_become_a_lab(cluster: GreylistHost, earlier: Any) -> None:
     cluster.propose("greylist", earlier)
     with pytest.raises(Rejected, match="lab cluster"):
         cluster.propose("greylist", change({"lab": True}))
@@ -285,12 +285,12 @@ def test_a_cluster_in_use_cannot_become_a_lab(cluster: Cluster, earlier: Any) ->
 # --- expiry
 
 
-def test_one_row_of_the_index_per_entry_not_per_record(cluster: Cluster) -> None:
+def test_one_row_of_the_index_per_entry_not_per_record(cluster: GreylistHost) -> None:
     cluster.entry("greylist", [check(number) for number in range(ROW_KEYS + 1)])
     assert [len(row) // 16 for row in cluster.rows.rows[EXPIRY].values()] == [ROW_KEYS, 1]
 
 
-def test_a_record_is_deleted_after_it_expired(cluster: Cluster) -> None:
+def test_a_record_is_deleted_after_it_expired(cluster: GreylistHost) -> None:
     expires = cluster.now + WINDOW
     cluster.check(1)
     cluster.now = expires - 1
@@ -303,7 +303,7 @@ def test_a_record_is_deleted_after_it_expired(cluster: Cluster) -> None:
     assert read_record_count(cluster.rows) == 0
 
 
-def test_a_renewed_record_is_entered_again_under_its_later_time(cluster: Cluster) -> None:
+def test_a_renewed_record_is_entered_again_under_its_later_time(cluster: GreylistHost) -> None:
     cluster.check(1)
     cluster.now += DELAY
     cluster.check(1)
@@ -319,7 +319,7 @@ def test_a_renewed_record_is_entered_again_under_its_later_time(cluster: Cluster
     assert not cluster.rows.rows[RECORDS]
 
 
-def test_a_record_that_has_not_expired_stays_in_the_index(cluster: Cluster) -> None:
+def test_a_record_that_has_not_expired_stays_in_the_index(cluster: GreylistHost) -> None:
     cluster.now -= cluster.now % 60_000
     cluster.propose("greylist", change({"delay": 60, "window": 3600, "life": 3601}))
     began = cluster.now
@@ -332,7 +332,7 @@ def test_a_record_that_has_not_expired_stays_in_the_index(cluster: Cluster) -> N
 
 
 @pytest.fixture
-def unpaced(cluster: Cluster) -> None:
+def unpaced(cluster: GreylistHost) -> None:
     """Disable all features, as while a member runs an old release."""
     machine = GreylistMachine()
     machine.gate = FeatureGate(LocalTables(["facts"]), machine.features)
@@ -340,7 +340,7 @@ def unpaced(cluster: Cluster) -> None:
 
 
 @pytest.mark.usefixtures("unpaced")
-def test_clean_up_is_bounded_by_the_entrys_own_work(cluster: Cluster) -> None:
+def test_clean_up_is_bounded_by_the_entrys_own_work(cluster: GreylistHost) -> None:
     for start in range(0, 4000, 500):
         cluster.entry("greylist", [check(number) for number in range(start, start + 500)])
     cluster.now += WINDOW + 2 * HOUR
@@ -355,7 +355,7 @@ def test_clean_up_is_bounded_by_the_entrys_own_work(cluster: Cluster) -> None:
 
 
 @pytest.mark.usefixtures("unpaced")
-def test_clean_up_keeps_up_with_a_steady_load(cluster: Cluster) -> None:
+def test_clean_up_keeps_up_with_a_steady_load(cluster: GreylistHost) -> None:
     """500 new triplets an hour, none ever comes back: the table stays as large as a window and an hour of them."""
     for hour in range(24 * 3):
         for part in range(5):
@@ -366,7 +366,7 @@ def test_clean_up_keeps_up_with_a_steady_load(cluster: Cluster) -> None:
     assert sorted(cluster.indexed()) == sorted(cluster.rows.rows[RECORDS])
 
 
-def test_an_idle_entry_writes_nothing(cluster: Cluster) -> None:
+def test_an_idle_entry_writes_nothing(cluster: GreylistHost) -> None:
     cluster.check(1)
     cluster.now += 60_000
     cluster.idle()
@@ -407,7 +407,7 @@ class Naive:
         return ["pass", record["first"], before, 0, 0 if before else waited]
 
 
-def play(cluster: Cluster, steps: list[Step], seen: Callable[[list[Any], Step], None]) -> None:
+def play(cluster: GreylistHost, steps: list[Step], seen: Callable[[list[Any], Step], None]) -> None:
     cluster.propose("greylist", change(SETTINGS_OF_THE_MODEL))
     for step in steps:
         cluster.now += step[0]
@@ -419,7 +419,7 @@ def play(cluster: Cluster, steps: list[Step], seen: Callable[[list[Any], Step], 
 
 @given(STEPS)
 def test_results_equal_a_naive_greylist(steps: list[Step]) -> None:
-    cluster, naive = Cluster(), Naive()
+    cluster, naive = GreylistHost(), Naive()
 
     def seen(results: list[Any], step: Step) -> None:
         assert [spoken(each) for each in results] == [
@@ -449,7 +449,7 @@ def test_results_equal_a_naive_greylist(steps: list[Step]) -> None:
 @given(STEPS, st.integers(0, 39))
 def test_two_nodes_get_the_same_bytes_whenever_one_of_them_begins(steps: list[Step], restart: int) -> None:
     """The second one restarts, with a snapshot of the first one's tables, between two entries."""
-    one, other = Cluster(), Cluster()
+    one, other = GreylistHost(), GreylistHost()
     images: list[bytes] = []
     play(one, steps, lambda *_: images.append(one.rows.image()))
 
@@ -464,7 +464,7 @@ def test_two_nodes_get_the_same_bytes_whenever_one_of_them_begins(steps: list[St
     assert one.rows.image() == other.rows.image()
 
 
-def test_state_holds_nothing_that_grows_with_the_records(cluster: Cluster) -> None:
+def test_state_holds_nothing_that_grows_with_the_records(cluster: GreylistHost) -> None:
     cluster.entry("greylist", [check(number) for number in range(1000)])
     assert len(cluster.rows.rows[STATE]) <= 3
     assert len(codec.pack(list(cluster.rows.rows[STATE].items()))) < 200

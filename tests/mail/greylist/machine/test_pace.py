@@ -15,10 +15,10 @@ from raftcluster.mail.greylist.machine import expiry, pace, tombstones
 from raftcluster.mail.greylist.machine.record import RECORDS
 from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.records.rewind import rewind_greylist
-from tests.mail.greylist.machine.test_machine import DAY, HOUR, WINDOW, Cluster, change, check, key
+from tests.mail.greylist.machine.test_machine import DAY, HOUR, WINDOW, GreylistHost, change, check, key
 
 
-class Site(Cluster):
+class ExpiringHost(GreylistHost):
     """A greylist that also gets the entries of `IdleExpiry`, and the hourly one of an idle leader."""
 
     def __init__(self, window: int = WINDOW) -> None:
@@ -50,7 +50,7 @@ class Site(Cluster):
 @settings(max_examples=25)
 @given(st.lists(st.tuples(st.integers(0, 400) | st.integers(0, 400 * DAY), st.integers(0, 200)), max_size=20))
 def test_neither_checks_nor_a_pause_make_an_entry_take_more_than_its_share(entries: list[tuple[int, int]]) -> None:
-    site = Site()
+    site = ExpiringHost()
     site.receive(1_500)
     site.now += WINDOW + 2 * HOUR
     assert site.receive(0) == 64
@@ -68,7 +68,7 @@ def test_neither_checks_nor_a_pause_make_an_entry_take_more_than_its_share(entri
 def test_the_pace_grows_with_the_table_and_not_with_the_entries(
     entry_interval: int, indexed: int, per_second: int
 ) -> None:
-    site = Site()
+    site = ExpiringHost()
     site.receive(1_500)
     expiry.write_due(site.rows, {}, taken=-indexed)
     site.now += WINDOW + 2 * HOUR
@@ -87,7 +87,7 @@ def test_the_pace_grows_with_the_table_and_not_with_the_entries(
 )
 @example(window=HOUR, entries=[(100, HOUR // 5)] * 60)
 def test_an_expired_address_is_gone_within_three_hours(window: int, entries: list[tuple[int, int]]) -> None:
-    site = Site(window)
+    site = ExpiringHost(window)
     for triplets, pause in [*entries, (0, window + 3 * HOUR)]:
         site.receive(triplets)
         site.wait(pause)
@@ -96,7 +96,7 @@ def test_an_expired_address_is_gone_within_three_hours(window: int, entries: lis
 
 
 def test_a_small_site_gets_no_further_entry_and_no_further_row() -> None:
-    site = Site()
+    site = ExpiringHost()
     for _ in range(20):
         site.receive(30)
         site.wait(7 * HOUR)
@@ -105,7 +105,7 @@ def test_a_small_site_gets_no_further_entry_and_no_further_row() -> None:
 
 
 def test_a_flood_of_entries_does_not_hurry_a_sweep() -> None:
-    site = Site()
+    site = ExpiringHost()
     site.receive(1_000)
     stone, _ = site.propose("greylist", ["forget", {"sender-domain": "example.net"}, "", "", ""])
     for _ in range(2 * pace.SHORTEST_STEP_MS):
@@ -117,7 +117,7 @@ def test_a_flood_of_entries_does_not_hurry_a_sweep() -> None:
 
 
 def test_expiry_goes_on_after_the_time_was_set_back() -> None:
-    site = Site()
+    site = ExpiringHost()
     true_time = site.now
     site.now += 400 * DAY
     site.receive(100)

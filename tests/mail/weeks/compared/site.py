@@ -72,7 +72,7 @@ def _keywords(mail: Mail) -> dict[str, Any]:
     return {name: value for name, value in mail._asdict().items() if name != "pool"}
 
 
-class Site(DeskSite):
+class ComparedSite(DeskSite):
     """The argument `at` is the number of the node that is asked."""
 
     def __init__(self, sites: Sites, parts: list[dict[str, Part]], running: ExitStack) -> None:
@@ -285,7 +285,7 @@ class Sites:
         shutil.copytree(folder / "nodes", folder / "new")
 
     @contextmanager
-    def new_site(self) -> Iterator[Site]:
+    def new_site(self) -> Iterator[ComparedSite]:
         shutil.rmtree(self.folder / "nodes")
         shutil.copytree(self.folder / "new", self.folder / "nodes")
         self.cluster._advanced_ms = 0
@@ -296,4 +296,4 @@ class Sites:
                 self.cluster.start(at)
                 running.callback(self.cluster.kill, at)
                 parts.append(self.surroundings.take_parts())
-            yield Site(self, parts, running)
+            yield ComparedSite(self, parts, running)

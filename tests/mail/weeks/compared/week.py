@@ -18,7 +18,7 @@ from raftcluster.mail.greylist.machine.rules import Triplet, key_of, network_of
 from tests.mail.weeks.compared import administration
 from tests.mail.weeks.compared.administration import DATABASES, IN_THE_COMMAND, SETTINGS, Database
 from tests.mail.weeks.compared.senders import FLAWS, Sender, draw_senders, recorded_senders
-from tests.mail.weeks.compared.site import CUT_NODE, LIST_WAYS, SINGLE_WAYS, Site, outcome_of
+from tests.mail.weeks.compared.site import CUT_NODE, LIST_WAYS, SINGLE_WAYS, ComparedSite, outcome_of
 from tests.mail.weeks.desk_site import DAY, HOUR
 
 STEPS = 40
@@ -50,7 +50,7 @@ Step = dict[str, Any]
 class Week:
     """`play` returns the steps. Each has what was done, its `outcomes`, and what `Site.look` and `Site.logs` show."""
 
-    def __init__(self, site: Site, seed: int) -> None:
+    def __init__(self, site: ComparedSite, seed: int) -> None:
         self._site = site
         self._chance = Random(seed)
         self._steps: list[Step] = []
