@@ -18,6 +18,7 @@ import raftcluster
 from raftcluster.assembly.client import Client
 from raftcluster.cli.main import main
 from tests.support.helpers import eventually, free_ports
+from tests.support.leaders import agreed_leader
 from tests.support.policy_client import PolicyClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -62,13 +63,7 @@ class CommandLineCluster:
 
     def leader(self) -> Path:
         """The directory of the node that leads, once all agree."""
-
-        def agreed() -> str | None:
-            leaders = {client(each).status()["leader"] for each in self.directories}
-            return next(iter(leaders)) if len(leaders) == 1 else None
-
-        found = eventually(agreed)
-        return next(each for each in self.directories if client(each).status()["id"] == found)
+        return agreed_leader(lambda: {each: client(each).status() for each in self.directories}, 60)
 
     def follower(self) -> Path:
         leader = self.leader()

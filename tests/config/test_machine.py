@@ -25,15 +25,14 @@ from raftcluster.config.machine import (
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.machine import StateMachine
-from tests.support.local_host import LocalHost, LocalTables
+from tests.support.local_host import MachineHost
 
 
-class ConfigHost(LocalHost):
+class ConfigHost(MachineHost):
     """A configuration on one host."""
 
     def __init__(self) -> None:
-        super().__init__([ConfigMachine()])
-        self.rows: LocalTables = self.tables["config"]
+        super().__init__(ConfigMachine())
 
     def set(self, key: Any, value: Any, expected: Any = None, *, author: Any = "me", reason: Any = "why") -> Any:
         return self.propose("config", ["set", key, value, author, reason, "mx1", expected])

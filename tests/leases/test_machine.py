@@ -12,13 +12,12 @@ from raftcluster.errors import Rejected
 from raftcluster.leases import limits as leases_limits
 from raftcluster.leases.machine import EXPIRIES, LEASES, LeaseMachine, Tenure, read_lease, read_leases
 from raftcluster.machine import Inspectable, StateMachine
-from tests.support.local_host import LocalHost
+from tests.support.local_host import MachineHost
 
 
-class LeaseHost(LocalHost):
+class LeaseHost(MachineHost):
     def __init__(self) -> None:
-        super().__init__([LeaseMachine()])
-        self.rows = self.tables["lease"]
+        super().__init__(LeaseMachine())
 
     def acquire(self, name: str = "job", node: str = "a", term: int = 10_000, at_least: int = 0) -> int:
         return int(self.propose("lease", ["acquire", name, node, f"{node}.test", term, at_least])[0])

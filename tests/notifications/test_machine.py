@@ -20,13 +20,12 @@ from raftcluster.notifications.machine import (
     read_dropped,
     read_page,
 )
-from tests.support.local_host import LocalHost
+from tests.support.local_host import MachineHost
 
 
-class NotificationsHost(LocalHost):
+class NotificationsHost(MachineHost):
     def __init__(self) -> None:
-        super().__init__([NotificationsMachine()])
-        self.rows = self.tables["notifications"]
+        super().__init__(NotificationsMachine())
 
     def publish(self, text: str = "x", key: str = "", ttl: int = 10_000, payload: Any = None) -> list[Any]:
         return list(self.propose("notifications", ["publish", "error", text, key, payload, ttl, "mx1"]))

@@ -1,1 +1,12 @@
-"""Helpers, fixtures and stand-ins that the tests of several packages share."""
+"""Helpers, fixtures and stand-ins that the tests of several packages share.
+
+A test takes the cheapest of these that can show its point:
+
+* `local_host.LocalHost` and `MachineHost` apply commands to tables in memory, without Raft.
+* `cluster_nodes.MembershipCluster` has real certificates and links, and a stand-in for Raft.
+* `raftcluster.testing.Cluster` has real nodes in the test's process. Its variant `clusters.Cluster` has a real site's
+  timing, and lets a test break them.
+* `served.ServedCluster` has a process of `raftcluster serve` for each node.
+* `crashes.cluster.CrashingCluster` has processes that end at failpoints.
+* `tests.chaos.cluster.ChaosCluster` gives each process a network namespace and a disk that can fail. It needs root.
+"""

@@ -14,6 +14,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.machine import StateMachine
 from raftcluster.node.surroundings import Surroundings
 from tests.support.helpers import eventually, free_ports
+from tests.support.leaders import agreed_leader
 
 SECONDS = 60.0
 NO_TABLE_COMPARISON = Timing(compare=float("inf"))
@@ -77,12 +78,7 @@ class Cluster(testing.Cluster):
 
     def leader(self) -> int:
         """The number of the node that all open ones take for the leader, also without a quorum."""
-
-        def agreed() -> list[int]:
-            leaders = {node.status()["leader"] for node in self.nodes.values()}
-            return [number for number, node in self.nodes.items() if leaders == {node.id}]
-
-        return eventually(agreed, SECONDS, "a leader that all know")[0]
+        return agreed_leader(lambda: {number: node.status() for number, node in self.nodes.items()}, SECONDS)
 
     def start(self, number: int, **settings: Any) -> Node:  # type: ignore[override]
         return self._open(number, ready_seconds=settings.pop("ready_seconds", SECONDS), **settings)

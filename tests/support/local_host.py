@@ -216,6 +216,14 @@ class LocalHost:
             return again
 
 
+class MachineHost(LocalHost):
+    """Runs a single state machine, whose tables are `rows`."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        super().__init__([machine])
+        self.rows = self.tables[machine.name]
+
+
 def _raised(outcome: Value | Rejected) -> Value:
     if isinstance(outcome, Rejected):
         raise outcome

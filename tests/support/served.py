@@ -24,6 +24,7 @@ from tests.support.children import Child
 from tests.support.clusters import joined
 from tests.support.fork_server import ForkedChild
 from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
+from tests.support.leaders import agreed_leader
 
 T = TypeVar("T")
 
@@ -217,15 +218,14 @@ class ServedCluster:
     def leader(self) -> Served:
         """The one that all nodes that answer take for the leader, once they agree and it is among them."""
 
-        def agreed() -> list[Served]:
-            states = {}
-            for node in self.nodes:
+        def statuses() -> dict[int, Any]:
+            found = {}
+            for number, node in enumerate(self.nodes):
                 with suppress(RaftclusterError):
-                    states[node.name] = node.client.status()
-            leaders = {state["leader"] for state in states.values()}
-            return [node for node in self.nodes if node.name in states and leaders == {states[node.name]["id"]}]
+                    found[number] = node.client.status()
+            return found
 
-        return eventually(agreed, SECONDS, "a leader that all know")[0]
+        return self.nodes[agreed_leader(statuses, SECONDS)]
 
     def alike(self) -> bool:
         """All nodes have the same greylist settings."""

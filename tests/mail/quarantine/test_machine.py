@@ -28,7 +28,7 @@ from raftcluster.mail.quarantine.machine import (
     read_usage,
 )
 from raftcluster.mail.trail import ACTS
-from tests.support.local_host import LocalHost
+from tests.support.local_host import MachineHost
 
 KEY = b"k" * 32
 
@@ -41,10 +41,9 @@ def content(number: int, recipients: int = 2, lifetime: int = 100_000) -> Conten
     return Content(number.to_bytes(16, "big"), envelope.values(), digest, 10, f"ref/{number}", "", lifetime, "mx1")
 
 
-class QuarantineHost(LocalHost):
+class QuarantineHost(MachineHost):
     def __init__(self) -> None:
-        super().__init__([QuarantineMachine()])
-        self.rows = self.tables["quarantine"]
+        super().__init__(QuarantineMachine())
 
     def capture(self, number: int, **fields: Any) -> bytes:
         made = content(number, **fields)

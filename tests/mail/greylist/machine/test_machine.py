@@ -30,7 +30,7 @@ from raftcluster.mail.greylist.machine.machine import (
 )
 from raftcluster.mail.greylist.machine.record import COUNT_MAX, NODES_MAX, Record, node_label
 from raftcluster.mail.greylist.machine.settings import Settings
-from tests.support.local_host import LocalHost, LocalTables
+from tests.support.local_host import LocalTables, MachineHost
 
 DELAY, WINDOW, LIFE = Settings().waits()
 HOUR = 3_600_000
@@ -59,12 +59,11 @@ def change(changes: Any, expected: Any = None, author: Any = "me", reason: Any =
     return ["settings", changes, author, reason, expected, "mx1"]
 
 
-class GreylistHost(LocalHost):
+class GreylistHost(MachineHost):
     """One greylist, and what the tests look at."""
 
     def __init__(self) -> None:
-        super().__init__([GreylistMachine()])
-        self.rows: LocalTables = self.tables["greylist"]
+        super().__init__(GreylistMachine())
 
     def check(self, number: int, **arguments: Any) -> Any:
         return spoken(self.propose("greylist", check(number, **arguments)))

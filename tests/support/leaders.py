@@ -1,0 +1,21 @@
+"""Finds the leader of a test's cluster, however its nodes are run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+from tests.support.helpers import eventually
+
+T = TypeVar("T")
+
+
+def agreed_leader(statuses: Callable[[], Mapping[T, Mapping[str, Any]]], seconds: float) -> T:
+    """Wait until all nodes in `statuses()` take the same one among them for the leader, and return its key."""
+
+    def agreed() -> list[T]:
+        found = statuses()
+        leaders = {status["leader"] for status in found.values()}
+        return [key for key, status in found.items() if leaders == {status["id"]}]
+
+    return eventually(agreed, seconds, "a leader that all know")[0]
