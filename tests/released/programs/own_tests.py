@@ -5,6 +5,7 @@ Those tests say what each program printed and returned when it was released.
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -25,6 +26,8 @@ _CORRECTIONS = {
     ],
 }
 """The wrong results that a release's tests expected. Each has its file, the released text, and the corrected text."""
+_FORMER_HELPER = re.compile(r"(from tests\.support\.served import .*)\bCluster\b")
+"""The tests of release 0.5 and earlier ones know `ServedCluster` by this name."""
 
 
 def assert_pass(release: str, folder: Path, *arguments: str) -> None:
@@ -37,6 +40,8 @@ def assert_pass(release: str, folder: Path, *arguments: str) -> None:
     for name, released, corrected in _CORRECTIONS.get(release, []):
         file = folder / "tests/examples" / name
         file.write_text(file.read_text().replace(released, corrected))
+    for file in (folder / "tests/examples").glob("*.py"):
+        file.write_text(_FORMER_HELPER.sub(r"\1ServedCluster as Cluster", file.read_text()))
     command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", *arguments]
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
     print(done.stdout)

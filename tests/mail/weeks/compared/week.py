@@ -48,7 +48,7 @@ Step = dict[str, Any]
 
 
 class Week:
-    """`play` returns the steps. Each has what was done, its `outcomes`, and what `Site.look` and `Site.logs` show."""
+    """`play` returns the steps. Each has what was done, its `outcomes`, and what the site's `look` and `logs` show."""
 
     def __init__(self, site: ComparedSite, seed: int) -> None:
         self._site = site
