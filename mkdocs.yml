@@ -119,9 +119,15 @@ nav:
       - reference/events.md
       - reference/mail-log.md
       - reference/imports.md
+      - reference/greylist.md
+      - reference/postfix.md
       - reference/quarantine.md
+      - reference/help-desk.md
       - reference/network.md
       - reference/data-directory.md
+      - reference/cluster-time.md
+      - reference/split-brain.md
+      - reference/processes.md
       - reference/classes.md
       - reference/batches.md
       - reference/state-machines.md

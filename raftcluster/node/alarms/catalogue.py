@@ -225,7 +225,7 @@ _MEMBERS_AND_QUORUM: Final = (
 
             The alarm also names a host that runs another cluster although it is on the roster, or was given up by
             `recover`. That host may have data that you need, so do not destroy it, but [let it
-            rejoin](../cluster/repair.md#if-old-members-return).
+            rejoin](split-brain.md#if-old-members-return).
             """,
         ends="when that host no longer answers for another cluster, or is no longer expected as a member",
     ),
@@ -235,7 +235,7 @@ _MEMBERS_AND_QUORUM: Final = (
         is_shared=True,
         meaning="""
             `raftcluster recover` was run on another member, which continues as a separate cluster. This node still
-            belongs to the old cluster, and [accepts no changes](../cluster/repair.md#if-old-members-return).
+            belongs to the old cluster, and [accepts no changes](split-brain.md#if-old-members-return).
             """,
         remedy="""
             To move this host to the recovered cluster, [invite it there and let it
@@ -472,7 +472,7 @@ _DISKS_AND_DATA: Final = (
             """,
         remedy="""
             [Choose the version to
-            keep](../cluster/repair.md#a-rolled-back-majority-started-while-the-other-hosts-were-away), and let the
+            keep](split-brain.md#a-rolled-back-majority-started-while-the-other-hosts-were-away), and let the
             other hosts rejoin.
             """,
         ends="when only hosts with one version of the data are members",
@@ -555,7 +555,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             The clock of a host differs by more than 5 s from the median of all members' clocks. Or cluster time is more
             than twelve hours from all clocks: then follow the steps for time that is
             [behind](../cluster/repair.md#cluster-time-is-behind) or
-            [ahead](../cluster/repair.md#cluster-time-is-ahead).
+            [ahead](cluster-time.md#cluster-time-is-ahead).
 
             Mail keeps flowing. Greylisting measures its waits in [cluster time](../glossary.md), so a wrong clock
             changes a wait by at most 5 %. The host's mail log and events do show its wrong times. If the host is the
