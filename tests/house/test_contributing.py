@@ -1,0 +1,72 @@
+"""A contributor who follows the example of a new setting in CONTRIBUTING.md passes the contract tests."""
+
+import ast
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from raftcluster.mail.greylist.stages.verdicts import Verdicts
+from tests.changed.selection import CALLED_FOR
+from tests.released.releases import environment
+from tests.support import checkout
+
+GUIDE = (checkout.ROOT / "CONTRIBUTING.md").read_text()
+
+
+def additions():
+    """Return the file, the class or table, and the new lines of each part of the example."""
+    (example,) = re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
+    return re.findall(r"^# (\S+\.py), (?:class )?(\w+).*\n((?: .*\n)+)", example, re.MULTILINE)
+
+
+def end_of_entries(source, name):
+    """Return the number of the last line of a class's fields, or of the entries in a table of features."""
+    for statement in ast.parse(source).body:
+        match statement:
+            case ast.ClassDef() if statement.name == name:
+                return max(each.end_lineno for each in statement.body if not isinstance(each, ast.FunctionDef))
+            case ast.AnnAssign(value=ast.Call(args=[ast.Dict() as table])) if statement.target.id == name:
+                return table.values[-1].end_lineno
+    pytest.fail(f"CONTRIBUTING.md names {name}, which is not in its file")
+
+
+def run_python(folder, *arguments):
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture
+def copy(tmp_path):
+    links = [f"raftcluster/{name}" for name in ("storage", "transport", "cli")]
+    for file in [*checkout.files(), *links]:
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(checkout.ROOT / file, tmp_path / file, follow_symlinks=False)
+    return tmp_path
+
+
+def test_the_method_in_which_the_setting_acts_exists():
+    (method,) = re.findall(r"here in `Verdicts\.(\w+)`", GUIDE)
+    assert hasattr(Verdicts, method)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_the_example_of_a_new_setting_passes_the_contract_tests(copy):
+    for file, name, added in additions():
+        source = (copy / file).read_text()
+        lines = source.splitlines(keepends=True)
+        lines.insert(end_of_entries(source, name), added)
+        (copy / file).write_text("".join(lines))
+    # This is the part of `./run docs` that writes the committed pages.
+    write_pages = """
+from docs.generators.reference import committed_pages
+for file, text in committed_pages().items():
+    file.write_text(text)
+"""
+    run_python(copy, "-c", write_pages)
+    assert "### `quiet`" in (copy / "docs/reference/settings.md").read_text()
+    run_python(copy, "-m", "pytest", "--quiet", "--tb=short", *CALLED_FOR["contracts"].tests.split())
