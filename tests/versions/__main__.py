@@ -1,6 +1,6 @@
 """Tests both ends of the version ranges in pyproject.toml, and replicated objects on each version of Python.
 
-    ./run versions [oldest|newest|3.11|3.12|3.13|3.14 ...] [ARGUMENTS OF PYTEST]
+    ./run versions [oldest|newest|3.11|3.12|3.13|3.14|3.15 ...] [ARGUMENTS OF PYTEST]
 
 The versions of each end are installed in a temporary folder that precedes .venv on the path, also for the processes
 that the tests start.

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.support.checkout import ROOT
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 OBJECT_TESTS = ["tests/objects", "tests/testing", "tests/examples/test_objects_guide.py"]
 
 
