@@ -22,6 +22,7 @@ from tests.support.crashes.account import Account
 from tests.support.crashes.writer import TRIPLETS
 from tests.support.fork_server import ForkedChild
 from tests.support.helpers import eventually, free_ports
+from tests.support.leaders import agreed_leader
 
 ANSWER_SECONDS = 60.0
 CRASH_SECONDS = 60.0
@@ -249,12 +250,7 @@ class CrashingCluster:
 
     def leader(self) -> int:
         """Who leads, once all that run agree."""
-
-        def agreed() -> list[int]:
-            leaders = {self.ask(number, "status")["leader"] for number in self.nodes}
-            return [number for number in self.nodes if leaders == {self.ids[number]}]
-
-        return eventually(agreed, ANSWER_SECONDS, "a leader that all know")[0]
+        return agreed_leader(lambda: {number: self.ask(number, "status") for number in self.nodes}, ANSWER_SECONDS)
 
     # ---- rounds of writing
 
