@@ -246,6 +246,27 @@ def greylist_training() -> Entries:
     yield [check_of(sender, 2) for sender in range(160, 175)]
 
 
+def config_pieces() -> Entries:
+    """Yield the pieces of a value of two parts: early, repeated, overlapping and malformed ones among them."""
+    packed = pack("x" * 150_000)
+    digest = sha256(packed).digest()
+    step = config_limits.CONFIG_PART_BYTES
+    use = ["transact", [], [["blob", "large", digest]], *ORIGIN]
+
+    def piece(number: int, start: int, stop: int) -> list[Any]:
+        part = packed[number * step :][:step]
+        return ["piece", digest, len(packed), number, start, part[start:stop]]
+
+    for start, stop in (10, 20), (0, 10), (0, 10), (11, 20), (5, 30), (0, 5), (30, 30), (30, step):
+        yield [piece(0, start, stop)]
+    yield [["piece", digest, len(packed), 0, start, b"x"] for start in (-1, step - 1, step, "0", None)]
+    yield [["piece", digest, len(packed) + 1, 0, 0, b"x"], ["piece", digest, len(packed), 2, 0, b"x"]]
+    yield [piece(1, 0, 100), use]
+    yield [["piece", digest, len(packed), 1, 100, b"y" * (len(packed) - step - 100)], use]
+    yield [piece(1, 100, step), use]
+    yield [piece(0, 0, 10)]
+
+
 SCENARIOS = (
     cluster,
     config,
@@ -258,7 +279,9 @@ SCENARIOS = (
     lists_files,
     cluster_roles,
     quarantine_upkeep,
+    greylist_backlog,
+    greylist_training,
 )
 """The name of each scenario begins with that of its machine."""
-OF_ADDITIONS = (greylist_backlog, greylist_training)
+OF_ADDITIONS = (config_pieces,)
 """The scenarios of what the last release has added."""
