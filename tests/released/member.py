@@ -9,6 +9,7 @@ import json
 import logging
 import sys
 import threading
+from hashlib import sha256
 from operator import attrgetter, itemgetter
 from pathlib import Path
 from queue import SimpleQueue
@@ -16,6 +17,7 @@ from typing import Any
 
 import raftcluster
 from raftcluster import Node
+from raftcluster.codec import pack
 from raftcluster.errors import RaftclusterError
 
 SECONDS = 60.0
@@ -159,6 +161,18 @@ class Member:
         assert verdict.reason == "early", "the second host of a pool goes on with the wait"
         if "raftcluster.observers" in features:
             self._use_features_of_0_3(mark)
+        if "raftcluster.config-pieces" in features:
+            self._set_in_pieces(mark)
+
+    def _set_in_pieces(self, mark: str) -> None:
+        """Propose the pieces directly, because an upload sends them only to a distant member."""
+        value = mark.ljust(100_000, "x")
+        packed = pack(value)
+        digest = sha256(packed).digest()
+        for start in (0, 60_000):
+            self.node.propose("config", ["piece", digest, len(packed), 0, start, packed[start:][:60_000]])
+        self.node.propose("config", ["transact", [], [["blob", "in-pieces", digest]], "", "", self.node.name])
+        assert self.node.config.get("in-pieces") == value
 
     def _use_features_of_0_3(self, mark: str) -> None:
         members = self.node.members
