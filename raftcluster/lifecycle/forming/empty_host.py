@@ -50,7 +50,7 @@ from raftcluster.transport.stream import Stream
 
 FORMING_RETRY_SECONDS: Final = 5.0
 """An empty host waits this long before it asks a peer that has refused it, because a member logs each refusal."""
-OBSERVERS_ANSWER_SECONDS: Final = 2.0
+OBSERVERS_ANSWER_SECONDS: Final = 3.0
 """A voter that finds no member among the voters gives the observers this long to say that they are members."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
 """The pause after a failed join doubles with each failure, up to this long."""
