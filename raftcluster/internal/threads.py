@@ -29,9 +29,16 @@ def run_on_thread(name: str, function: Callable[P, T], /, *arguments: P.args, **
 
     Raises `RuntimeError` if the system gives no thread.
     """
+
+    def call() -> T:
+        try:
+            return function(*arguments, **named)
+        except (SystemExit, KeyboardInterrupt) as error:  # These would end the event loop that awaits the future.
+            raise RuntimeError(f"the thread {name} has ended with {type(error).__name__}") from error
+
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
-    _start_thread(name, partial(_complete, future, partial(function, *arguments, **named)))
+    _start_thread(name, partial(_complete, future, call))
     return future
 
 

@@ -111,7 +111,9 @@ class Hook:
             self.answer = None
             self._note(f"returns {error} from {self._name}")
             return None
-        except Exception as error:  # noqa: BLE001 - it becomes an alarm
+        except BaseException as error:
+            if self._is_built_in and not isinstance(error, Exception):
+                raise  # This is the caller's own thread, which Ctrl-C may have interrupted.
             self.answer = None
             self._note(f"raises {type(error).__name__} in {self._name}", error)
             return None
@@ -127,7 +129,7 @@ class Hook:
         self._is_late = True
         self._note(f"takes more than {HOOK_SECONDS:g} s in {self._name}, which must not wait")
 
-    def _note(self, fault: str, error: Exception | None = None) -> None:
+    def _note(self, fault: str, error: BaseException | None = None) -> None:
         trouble = f"the extension {self._extension} {fault}"
         if trouble != self.trouble and not self._is_closed:
             log.error("%s", trouble, exc_info=error)

@@ -1,0 +1,28 @@
+"""A hook's trouble names its cause, even if that is no `Exception`."""
+
+import asyncio
+
+import pytest
+
+from raftcluster.node import hook
+
+
+def raising(kind):
+    def call():
+        raise kind
+
+    return call
+
+
+@pytest.mark.parametrize("kind", [asyncio.CancelledError, SystemExit, KeyboardInterrupt])
+def test_whatever_the_hook_of_a_program_raises_is_named_and_logged(kind, caplog, monkeypatch):
+    monkeypatch.setattr(hook, "HOOK_SECONDS", 60)
+    status = hook.Hook("shop", "status", is_built_in=False)
+    assert status.ask(raising(kind)) is None
+    assert status.trouble == f"the extension shop raises {kind.__name__} in status"
+    assert "Traceback" in caplog.text
+
+
+def test_an_interrupt_during_a_hook_of_the_library_reaches_the_caller():
+    with pytest.raises(KeyboardInterrupt):
+        hook.Hook("greylist", "status", is_built_in=True).ask(raising(KeyboardInterrupt))
