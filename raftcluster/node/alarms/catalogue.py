@@ -821,8 +821,9 @@ _QUARANTINE: Final = (
         "quarantine-former",
         meaning="""
             After a `restore` or `recover`, a host has found held mail of which the cluster has no record. The node has
-            [moved that mail](../mail/quarantine.md#the-folder) to the folder `quarantine-former/` in its data
-            directory. The cluster cannot release it. Postfix may have sent some of it again, so look for a message in
+            [moved that mail](../mail/quarantine.md#files-without-an-envelope) to the folder `quarantine-former/` in its
+            data directory.
+            The cluster cannot release it. Postfix may have sent some of it again, so look for a message in
             the quarantine first.
             """,
         remedy="""
