@@ -20,6 +20,7 @@ from typing import Final
 
 from raftcluster.cli.common import progress
 from raftcluster.errors import Rejected
+from raftcluster.internal.file_status import is_dir, is_file
 
 _CODE_SUFFIXES: Final = (".py", ".pyc", ".so")
 
@@ -118,9 +119,9 @@ def _code_in(folder: Path, seen: set[str]) -> Iterator[Path]:
         return
     seen.add(real)
     for entry in folder.iterdir():
-        if entry.suffix in _CODE_SUFFIXES and entry.is_file():
+        if entry.suffix in _CODE_SUFFIXES and is_file(entry):
             yield entry
-        elif entry.is_dir() and (entry.name == "__pycache__" or _is_package(entry)):
+        elif is_dir(entry) and (entry.name == "__pycache__" or _is_package(entry)):
             yield entry
             yield from _code_in(entry, seen)
 

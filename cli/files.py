@@ -15,6 +15,7 @@ from raftcluster.cli.common import Commands, Duration, author, control, fail, op
 from raftcluster.cli.config import Moment, to_revision
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name, read_limited
+from raftcluster.internal.file_status import exists
 from raftcluster.mail.files import limits as files_limits
 
 _SHOWN_DOUBTS = 10
@@ -91,7 +92,7 @@ def edit(name: str, **how: Any) -> None:
             is_new = False
         change = _put(name, text, how, expect_revision=0 if is_new else found["revision"])
     except BaseException as error:
-        if Path(path).exists() and Path(path).read_bytes() != found["text"].encode():
+        if exists(Path(path)) and Path(path).read_bytes() != found["text"].encode():
             progress(f"your text is in {path}")
             raise
         Path(path).unlink(missing_ok=True)

@@ -39,6 +39,7 @@ from typing import Any, BinaryIO, Final
 
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints, forks
+from raftcluster.internal.file_status import exists, is_dir, is_file
 from raftcluster.internal.volumes import SYSTEM_NAMES, own_names
 
 VERSION: Final = "raftcluster-data 2"
@@ -105,8 +106,8 @@ class DataDirectory:
         """
         root = Path(path)
         with refusals(root):
-            made = [str(each.absolute()) for each in root.parents if not each.exists()]
-            before = {"existed": root.exists(), "made": made}
+            made = [str(each.absolute()) for each in root.parents if not exists(each)]
+            before = {"existed": exists(root), "made": made}
             root.mkdir(mode=0o700, parents=True, exist_ok=True)
             _check_unused(root)  # Not even the lock file may be written into a directory that has other content.
             directory = cls(root, _take_lock(root))
@@ -114,7 +115,7 @@ class DataDirectory:
                 _check_unused(root)  # Another process may have created it meanwhile.
                 for folder in _FOLDERS:
                     (root / folder).mkdir(mode=0o700, exist_ok=True)
-                if not (root / BEFORE).exists():
+                if not exists(root / BEFORE):
                     directory.write(BEFORE, json.dumps(before).encode())
                 directory.write("VERSION", f"{VERSION}\n".encode())
                 for folder_made in (root, *map(Path, directory.read_before().get("made", []))):
@@ -145,7 +146,7 @@ class DataDirectory:
         """
         root = Path(path)
         with refusals(root):
-            if not (root / "VERSION").exists():
+            if not exists(root / "VERSION"):
                 return cls.create(root)
             directory = cls.open(root)
             try:
@@ -164,7 +165,7 @@ class DataDirectory:
         """
         root = Path(path)
         with refusals(root):
-            found = (root / "VERSION").is_file()
+            found = is_file(root / "VERSION")
         if not found:
             raise StorageRefusal(f"{root} is no data directory", subject=str(root), remedy="name another one with -C")
         return cls(root, None)
@@ -200,7 +201,7 @@ class DataDirectory:
     def generations(self) -> list[int]:
         """Return the certificate generations that have a folder, ascending."""
         parent = self.path / "certificates"
-        names = os.listdir(parent) if parent.exists() else []
+        names = os.listdir(parent) if exists(parent) else []
         return sorted(int(name) for name in names if name.isdecimal())
 
     # --- files
@@ -254,7 +255,7 @@ class DataDirectory:
             self.write_node({**self.read_node(), **fields})
 
     def _make_folder(self, folder: Path) -> None:
-        if not folder.is_dir():
+        if not is_dir(folder):
             self._make_folder(folder.parent)
             folder.mkdir(mode=0o700, exist_ok=True)
             sync_directory(folder.parent)
@@ -268,7 +269,7 @@ def check_version(root: Path) -> None:
     try:
         version = read_file(file).decode("utf-8", "replace")[:80].strip()
     except (FileNotFoundError, NotADirectoryError) as error:
-        if (root / "node.json").exists():
+        if exists(root / "node.json"):
             raise StorageRefusal(f"{file} is missing", subject=str(root), remedy=rewrite) from error
         remedy = f"create it: {_CREATION_REMEDY}"
         raise StorageRefusal(f"{root} is no data directory", subject=str(root), remedy=remedy) from error
@@ -405,8 +406,8 @@ def archive(path: str | os.PathLike[str]) -> Path:
     root = Path(path).absolute()
     beside = root.with_name(f"{root.name}-{DESTROYED}")
     inside = root / DESTROYED
-    usable = _is_ours(beside) if beside.exists() else os.access(root.parent, os.W_OK)
-    return beside if usable and not inside.is_dir() else inside
+    usable = _is_ours(beside) if exists(beside) else os.access(root.parent, os.W_OK)
+    return beside if usable and not is_dir(inside) else inside
 
 
 def neighbours(path: str | os.PathLike[str]) -> list[Path]:

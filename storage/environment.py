@@ -26,6 +26,7 @@ import lmdb
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Rejected, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
+from raftcluster.internal.file_status import exists
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
 from raftcluster.storage.read_ahead import ReadAhead
@@ -253,7 +254,7 @@ def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]
     """
     file = path / DATA
     _check_regular(file)
-    if not file.exists() or not file.stat().st_size:
+    if not exists(file) or not file.stat().st_size:
         return {}
     try:
         # LMDB enlarges a map that is too small to the size of the data.

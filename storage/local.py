@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.file_status import exists
 from raftcluster.storage.environment import Environment
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ class LocalStore:
     @property
     def begun(self) -> bool:
         """Return False if nothing was ever stored."""
-        return self._opened is not None or (self._path / "data.mdb").exists()
+        return self._opened is not None or exists(self._path / "data.mdb")
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""

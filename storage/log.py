@@ -31,6 +31,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Refusal, StorageFailed, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits
+from raftcluster.internal.file_status import exists, is_file
 from raftcluster.storage import disk, segment
 from raftcluster.storage.directory import read_file, sync_directory
 from raftcluster.storage.ports import Health, LogImage, Record
@@ -93,7 +94,7 @@ class StoredLog:
 
 def segment_files(path: Path) -> list[Path]:
     """Return the segments of the log in `path`, the oldest first. Raises `OSError`, which `glob` would hide."""
-    return sorted(each for each in path.iterdir() if each.suffix == SUFFIX) if path.exists() else []
+    return sorted(each for each in path.iterdir() if each.suffix == SUFFIX) if exists(path) else []
 
 
 def read_log(path: Path) -> StoredLog:
@@ -105,7 +106,7 @@ def read_log(path: Path) -> StoredLog:
         for file in files:
             if not _SEGMENT_NAME.fullmatch(file.name):
                 raise Damage(f"{file.name} is no name of a segment")
-            if not file.is_file():
+            if not is_file(file):
                 raise Damage(f"{file.name} is no regular file")
             data = read_file(file)
             number = int(file.stem, 16)
@@ -176,7 +177,7 @@ class LogStore:
         self._next_segment: _Segment | None = None
         """The next segment, once it is filled. It gets its name and number when it is used."""
         try:
-            if not path.exists():
+            if not exists(path):
                 path.mkdir(mode=0o700)
                 sync_directory(path.parent)
             self._image: LogImage | None = self._recover(stored or read_log(path))

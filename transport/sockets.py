@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import AddressInUse, MissingPrivilege
 from raftcluster.internal import forks, limits
+from raftcluster.internal.file_status import is_socket
 from raftcluster.transport.ports import Address
 
 Socket = socket.socket
@@ -398,5 +399,5 @@ def remove_dead_socket(path: str) -> None:
     """Remove the socket that a dead process has left. Raises `EADDRINUSE` if a process answers there."""
     if is_listened_at(path):
         raise OSError(errno.EADDRINUSE, "another process answers there")
-    if Path(path).is_socket():
+    if is_socket(Path(path)):
         os.unlink(path)

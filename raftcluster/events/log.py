@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import StorageRefusal
+from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.internal.limits import MIB
 from raftcluster.storage.directory import EVENTS, archive, refusals, sync_directory
 
@@ -64,7 +65,7 @@ class EventLog:
             self._write(b"\n")
 
     def _begin(self) -> None:
-        existed = self.path.exists()
+        existed = exists(self.path)
         self._descriptor = os.open(
             self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600
         )
@@ -88,7 +89,7 @@ class EventLog:
         self._shut()
         for number in range(EVENT_LOGS, 0, -1):
             newer = _rotated(self.path, number - 1) if number > 1 else self.path
-            if newer.exists():
+            if exists(newer):
                 newer.replace(_rotated(self.path, number))
         sync_directory(self.path.parent)
         self._begin()
@@ -118,7 +119,7 @@ def decode(line: bytes) -> dict[str, Any] | None:
 def files(path: Path) -> list[Path]:
     """Return the existing files of one log, the rotated ones included, oldest first."""
     rotated = [_rotated(path, number) for number in range(EVENT_LOGS, 0, -1)]
-    return [each for each in (*rotated, path) if each.exists()]
+    return [each for each in (*rotated, path) if exists(each)]
 
 
 def read(path: Path) -> Iterator[dict[str, Any]]:
@@ -145,7 +146,7 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
     """
     with refusals(Path(path)):
         kept = archive(path)
-        logs = sorted(kept.glob(f"*.{EVENTS}"), key=lambda file: file.stat().st_mtime) if kept.is_dir() else []
+        logs = sorted(kept.glob(f"*.{EVENTS}"), key=lambda file: file.stat().st_mtime) if is_dir(kept) else []
         found = [each for each in (*logs, Path(path) / EVENTS) if files(each)]
         if not found:
             raise StorageRefusal(

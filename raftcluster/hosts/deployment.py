@@ -46,6 +46,7 @@ from raftcluster.hosts.remote.passwords import Askpass
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.hosts.search import DIRECTORY, Wanted, look_at, shell_of
 from raftcluster.internal.arguments import to_names
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import PRODUCT
 
 __all__ = ["Artefact", "Pushed", "Way", "artefact", "install", "installed_artefact", "setup", "uninstall", "upgrade"]
@@ -145,7 +146,7 @@ def artefact(folder: str | os.PathLike[str]) -> Artefact:
         Refusal: The folder holds no wheelhouse, its files were changed, or the wheelhouse cannot be built.
     """
     path = Path(folder)
-    return read(path) if path.exists() and any(path.iterdir()) else build(path)
+    return read(path) if exists(path) and any(path.iterdir()) else build(path)
 
 
 def installed_artefact() -> Artefact | None:

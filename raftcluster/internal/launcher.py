@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.steps import HostCommand
 from raftcluster.status import StepAction
 
@@ -163,7 +164,7 @@ def _has_service(directory: str) -> bool:
 def _supervise_script(directory: str) -> str:
     """Return the script that a push has installed to run the node in this directory, or "" if there is none."""
     script = _push_prefix() / "supervise"
-    return shlex.quote(str(script)) if is_installed_for(directory) and script.exists() else ""
+    return shlex.quote(str(script)) if is_installed_for(directory) and exists(script) else ""
 
 
 def _push_prefix() -> Path:

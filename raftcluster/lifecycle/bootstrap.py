@@ -17,6 +17,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
+from raftcluster.internal.file_status import is_dir
 from raftcluster.internal.host import PRODUCT
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
@@ -202,7 +203,7 @@ def existing_node(
         StorageFailed: The file that describes the node is damaged.
     """
     file = Path(path, "node.json")
-    node = read_object(file) if file.parent.is_dir() else None
+    node = read_object(file) if is_dir(file.parent) else None
     if node is None or is_marked(path):
         return None
     check_node(node, file)

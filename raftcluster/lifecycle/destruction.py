@@ -25,6 +25,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
+from raftcluster.internal.file_status import is_file
 from raftcluster.internal.host import Host
 from raftcluster.internal.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.forming.mark import Mark
@@ -319,6 +320,6 @@ def bury(
 
 
 def _size(path: Path) -> str:
-    files = [path] if path.is_file() else [each for each in path.rglob("*") if each.is_file()]
+    files = [path] if is_file(path) else [each for each in path.rglob("*") if is_file(each)]
     size = sum(each.stat().st_size for each in files)
     return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"

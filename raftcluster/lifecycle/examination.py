@@ -18,6 +18,7 @@ from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.receipts import Evidence
 from raftcluster.consensus.recovery import Anchor, check_stores
 from raftcluster.errors import FrameError, StorageFailed
+from raftcluster.internal.file_status import exists
 from raftcluster.lifecycle import machine_record
 from raftcluster.membership.keystore import Keystore
 from raftcluster.storage import disk
@@ -126,7 +127,7 @@ def examine(directory: DataDirectory) -> DirectoryReport:
 
 def has_run(directory: DataDirectory) -> bool:
     """Return True if a node has been started in this directory before."""
-    return (directory.path / STARTED).exists()
+    return exists(directory.path / STARTED)
 
 
 def read_evidence(directory: DataDirectory, cluster_id: str) -> Evidence:

@@ -31,6 +31,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Stora
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
+from raftcluster.internal.file_status import exists, is_dir, is_symlink
 from raftcluster.internal.steps import Step
 from raftcluster.internal.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
@@ -187,7 +188,7 @@ def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], stayin
     if old.get("firewall"):
         Nft().ruleset()
     for entry in _member_data(directory.path, staying):
-        if entry.is_mount() or (entry.is_symlink() and entry.is_dir()):
+        if entry.is_mount() or (is_symlink(entry) and is_dir(entry)):
             raise StorageRefusal(
                 f"{entry} is a mount point or a link, and cannot be set aside",
                 subject=str(entry),
@@ -205,7 +206,7 @@ def _join(
     """Step 1. An attempt that no member has acted upon leaves nothing behind."""
     keystore = Keystore(directory, old["cluster_id"], old["node_id"])
     stage = _stage(directory, old)
-    begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if (stage / "token").exists() else None
+    begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if exists(stage / "token") else None
     token = invitation or begun or Token.new(keystore.roots([keystore.trust().presented])[0])
     addresses = [address] if address else [peer.address for peer in keystore.trust().peers.values()]
     former = None if invitation else FormerMember(old["node_id"], list(keystore.keys().values()))
@@ -213,7 +214,7 @@ def _join(
         shutil.rmtree(stage, ignore_errors=True)
         directory.write(f"{stage.name}/token", str(token).encode())
     errors: list[RaftclusterError] = []
-    while not (stage / "new" / "node.json").exists():
+    while not exists(stage / "new" / "node.json"):
         if not addresses:
             is_untouched = not begun and former is not None and not former.open_requests
             if is_untouched:
@@ -310,9 +311,9 @@ def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
             _give_to_owner(folder, root)
         _move([each for each in _member_data(root, staying) if each != stage], aside)
         directory.write(REJOIN, json.dumps({**decision, "aside": True}).encode())
-    if (stage / "new").exists():
+    if exists(stage / "new"):
         _move(_member_data(stage / "new", staying), root)
-    if stage.exists():
+    if exists(stage):
         shutil.rmtree(stage)
     new = directory.read_node()
     directory.remove(REJOIN)

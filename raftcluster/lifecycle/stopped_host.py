@@ -19,6 +19,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal import volumes
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.launcher import UNIT, Launcher, lock_holder
 from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.lifecycle.backup.offline import check_finished
@@ -56,7 +57,7 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         return _hanging(path, error, launcher)
     try:
         check_finished(path)
-        if not (path / "node.json").exists():
+        if not exists(path / "node.json"):
             return _without_node(path, error, launcher)
         check_version(path)
         directory = DataDirectory.look(path)
@@ -78,7 +79,7 @@ def step_instead_of_start(
 
     `node` is node.json. `examination` is None if the directory could not be examined.
     """
-    if (directory.path / REMOVED).exists():
+    if exists(directory.path / REMOVED):
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     if examination and examination.faults.keys() - _DISPENSABLE.keys():
         return _after_damage(directory, node, examination)
@@ -225,7 +226,7 @@ def _busy(holder: int, launcher: Launcher) -> Step:
     socket = HostCommand(me, "repair", "a program that calls Node.open has no control socket: use raftcluster.Service")
     lasts = [Condition("lasts")]
     alternatives = [Alternative([wait]), Alternative([launcher.restart(me)], lasts)]
-    if not launcher.has_service and not (Path(launcher.directory) / "control.sock").exists():
+    if not launcher.has_service and not exists(Path(launcher.directory) / "control.sock"):
         alternatives.append(Alternative([socket], lasts))
     return Step("busy", cause, me, alternatives)
 
@@ -272,7 +273,7 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
 
     if failed := _failed_service(launcher):
         return failed
-    cause = f"{path} holds no node" if path.exists() else f"{path} does not exist"
+    cause = f"{path} holds no node" if exists(path) else f"{path} does not exist"
     if marks or _setting(path, "peers"):
         cause += ", but this host has a list of peers, and joins them by itself"
         return simple_step("stopped", cause, launcher.start(me))

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from raftcluster.errors import MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.events.log import read_events
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.volumes import own_names
 from raftcluster.membership.cleanup import MARKER
 from raftcluster.storage.directory import DESTROYED
@@ -44,7 +45,7 @@ def follow(
         try:
             report = read_progress()
         except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege):
-            if not socket.exists():
+            if not exists(socket):
                 return last
         else:
             if report != last:
@@ -65,13 +66,13 @@ def wait_until_removed(directory: Path) -> bool:
     marker = directory / MARKER
     software_end = time.monotonic() + SOFTWARE_SECONDS
     end = time.monotonic() + TEARDOWN_SECONDS
-    while time.monotonic() < end and ((directory / "VERSION").exists() or marker.exists()):
+    while time.monotonic() < end and (exists(directory / "VERSION") or exists(marker)):
         threading.Event().wait(POLL_SECONDS)
         if not _is_wiped(directory):
             software_end = time.monotonic() + SOFTWARE_SECONDS
         elif time.monotonic() > software_end:
             return False
-    if marker.exists():
+    if exists(marker):
         raise Rejected(
             f"{directory} is not removed yet", subject=str(directory), remedy="see the node's log; start it to continue"
         )

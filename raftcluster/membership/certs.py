@@ -19,6 +19,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.arguments import is_address, to_names
+from raftcluster.internal.file_status import is_file
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
@@ -386,7 +387,7 @@ def verify(path: str | os.PathLike[str]) -> CertificateReport:
     with DataDirectory.look(path) as directory:
         node = directory.read_node()
         keystore = Keystore(directory, node["cluster_id"], node["node_id"])
-        files = sum(1 for entry in files_below(directory.path) if entry.is_file())
+        files = sum(1 for entry in files_below(directory.path) if is_file(entry))
         problems = [f"{file} holds the private key of a root" for file in keystore.root_keys()]
         problems += _check_modes(directory.path / "certificates")
         while True:

@@ -27,6 +27,7 @@ from typing import Any, Final
 
 from raftcluster.errors import StorageRefusal
 from raftcluster.internal import failpoints
+from raftcluster.internal.file_status import exists, is_dir, is_symlink
 from raftcluster.internal.volumes import own_names
 from raftcluster.storage.directory import (
     DESTROYED,
@@ -67,7 +68,7 @@ def mark(directory: DataDirectory, event_id: str, software: str = "") -> None:
 def is_marked(path: str | os.PathLike[str]) -> bool:
     """Return True if the directory belongs to a destroyed cluster, so that no node may start from it."""
     with refusals(Path(path)):
-        return (Path(path) / MARKER).exists()
+        return exists(Path(path) / MARKER)
 
 
 def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
@@ -112,9 +113,9 @@ def wipe(
     for name in (*_REMOVED_FIRST, *sorted(other_names)):
         failpoints.reach("destroy.wipe")
         target = root / name
-        if target.is_dir() and not target.is_symlink():
+        if is_dir(target) and not is_symlink(target):
             shutil.rmtree(target)
-        elif target.exists() or target.is_symlink():
+        elif exists(target) or is_symlink(target):
             target.unlink()
         else:
             continue

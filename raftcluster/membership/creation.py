@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from raftcluster.codec import Value, pack, unpack
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import PRODUCT
 from raftcluster.membership.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.keystore import Keystore, StoredTrust
@@ -103,7 +104,7 @@ def name_product(directory: DataDirectory, node: dict[str, Any], product: str) -
 
     `node` is node.json. Returns its new content, which is written last, so that an interrupted change is repeated.
     """
-    if product_name(node["product"]) != product_name(PRODUCT) or not (directory.path / GENESIS).exists():
+    if product_name(node["product"]) != product_name(PRODUCT) or not exists(directory.path / GENESIS):
         return node
     _, note, (verb, facts, founder, first) = unpack((directory.path / GENESIS).read_bytes())
     facts = replace(ClusterFacts.of(facts), product=product).values()
@@ -116,4 +117,4 @@ def name_product(directory: DataDirectory, node: dict[str, Any], product: str) -
 def _directory(path: str | os.PathLike[str]) -> DataDirectory:
     """Open a new directory, or one that an earlier attempt has begun."""
     others = ("node.json", "join.json", "restore.json")
-    return DataDirectory.begin(path, lambda root: not any((root / name).exists() for name in others))
+    return DataDirectory.begin(path, lambda root: not any(exists(root / name) for name in others))

@@ -23,6 +23,7 @@ from typing import Final
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageFailed
+from raftcluster.internal.file_status import exists, is_dir, is_file, is_symlink
 from raftcluster.membership.manifests import ManifestLink, endorsed
 from raftcluster.membership.records import rejected
 from raftcluster.storage.directory import DataDirectory, damaged, files_below, read_file
@@ -73,22 +74,22 @@ class Keystore:
 
     def stored(self) -> set[int]:
         """Return the generations of which this node has its certificate and key."""
-        return {number for number in self.on_disk() if self._file(number, "node.pem").exists()}
+        return {number for number in self.on_disk() if exists(self._file(number, "node.pem"))}
 
     def rooted(self) -> set[int]:
         """Return the generations of which this node has the root."""
-        return {number for number in self.on_disk() if self._file(number, "root.pem").exists()}
+        return {number for number in self.on_disk() if exists(self._file(number, "root.pem"))}
 
     def keys(self) -> dict[int, bytes]:
         """Return all intact keys by generation, the oldest first. A spare key comes last, under `UNNUMBERED`."""
         files = {number: self._file(number, "node.key") for number in [*sorted(self.on_disk()), UNNUMBERED]}
-        keys = {number: read_file(file) for number, file in files.items() if file.exists()}
+        keys = {number: read_file(file) for number, file in files.items() if exists(file)}
         return {number: key for number, key in keys.items() if _is_key(key)}
 
     def spare(self) -> bytes:
         """Return the request for the spare key. It is empty without such a key, or if a certificate has used it."""
         file = self._file(UNNUMBERED, "request.pem")
-        if not file.exists():
+        if not exists(file):
             return b""
         keys = self.keys()
         key = keys.pop(UNNUMBERED, None)
@@ -111,14 +112,14 @@ class Keystore:
         """Return the certificate requests of the generations of which this node has no certificate yet."""
         waiting = self.on_disk() - self.stored()
         files = {number: self._file(number, "request.pem") for number in sorted(waiting)}
-        return {number: read_file(file) for number, file in files.items() if file.exists()}
+        return {number: read_file(file) for number, file in files.items() if exists(file)}
 
     def request(self, number: int) -> bytes:
         """Return the certificate request for a generation. The key and the request are created if they are missing."""
         file = self._file(number, "request.pem")
-        if not file.exists():
+        if not exists(file):
             key = self._file(number, "node.key")
-            if not key.exists():
+            if not exists(key):
                 self._write(number, "node.key", new_key())
             self._write(number, "request.pem", make_request(read_file(key), self.node_id))
         return read_file(file)
@@ -184,7 +185,7 @@ class Keystore:
             folder = self._directory.certificates(number)
             for name in ("node.key", "request.pem", "node.pem", "root.pem"):
                 (folder / name).unlink(missing_ok=True)
-            if folder.is_dir():
+            if is_dir(folder):
                 for other_file in folder.iterdir():
                     other_file.unlink()
                 folder.rmdir()
@@ -202,7 +203,7 @@ class Keystore:
                 if number in self.rooted():  # Otherwise the running node has just deleted this generation.
                     raise
         roots += [link.root for link in self.readable_chain() if link.root]
-        files = [path for path in files_below(self._directory.path) if path.is_file() and not path.is_symlink()]
+        files = [path for path in files_below(self._directory.path) if is_file(path) and not is_symlink(path)]
         return [file for file in files if _has_key_of(file, roots)]
 
     def chain(self) -> list[ManifestLink]:
@@ -234,7 +235,7 @@ class Keystore:
         another manifest for this number, or one with a later number.
         """
         file = self._directory.path / "certificates" / "endorsed"
-        if file.exists():
+        if exists(file):
             try:
                 cluster_id, last_sequence, last_digest, public, signature = unpack(read_file(file))
                 if not isinstance(last_sequence, int):

@@ -21,6 +21,7 @@ from raftcluster.codec import Value, unpack
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.background import Background
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import Host
 from raftcluster.membership import actions, endorsement
 from raftcluster.membership.actions import Action, NodeState
@@ -337,7 +338,7 @@ class Reconciler(Background):
             product=self._product,
             features=self._features,
             default_features=self._default_features,
-            founder=(self._directory.path / GENESIS).exists(),
+            founder=exists(self._directory.path / GENESIS),
             voters=status.voters if status.leader else (),
             changing=status.leader and status.changing,
             caught_up=status.caught_up if status.leader else (),
@@ -604,7 +605,7 @@ def mark_removed(directory: DataDirectory) -> None:
 
 def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
     """Raise `Removed` when the directory is marked. `node` is node.json."""
-    if (directory.path / REMOVED).exists():
+    if exists(directory.path / REMOVED):
         raise Removed(
             f"{node['name']} was removed from cluster {node['cluster']}",
             subject=str(node["name"]),

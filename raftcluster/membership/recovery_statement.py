@@ -30,6 +30,7 @@ from typing import Any, Final, NamedTuple, Self
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.background import Background
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import Host
 from raftcluster.membership.advice import MemberStanding, Outsider
 from raftcluster.membership.api import emptied_remedy
@@ -120,7 +121,7 @@ class RecoveryStatement:
 def public_statement(path: Path, node: Mapping[str, Any]) -> dict[str, Value]:
     """Return the greeting's fields about a recovery in the data directory `path`, if any. `node` is its node.json."""
     file = path / STATEMENT
-    if not file.exists():
+    if not exists(file):
         return {}
     return {STATEMENT: file.read_bytes(), GIVEN_UP: bool(node.get("recovered_from", {}).get(GIVEN_UP))}
 

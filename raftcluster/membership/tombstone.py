@@ -22,6 +22,7 @@ from typing import Final, Self
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError
 from raftcluster.events.log import files, read
+from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.membership import manifest_chain
 from raftcluster.membership.manifest_chain import signers
 from raftcluster.membership.manifests import ManifestLink, majority
@@ -200,7 +201,7 @@ class Archive:
             return
         recorded = b"".join(map(read_file, log_files))
         # A copy that begins with these events stays: an interrupted teardown may have written more to it alone.
-        if not copy.exists() or not copy.read_bytes().startswith(recorded):
+        if not exists(copy) or not copy.read_bytes().startswith(recorded):
             self._write(copy, recorded)
 
     def holds(self, cluster_id: str, event_id: str) -> bool:
@@ -239,7 +240,7 @@ class Archive:
                 yield statement
 
     def _write(self, target: Path, data: bytes) -> None:
-        if not self.folder.is_dir():
+        if not is_dir(self.folder):
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             sync_directory(self.folder.parent)
         replace_file(target, data)

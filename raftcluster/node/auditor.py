@@ -23,6 +23,7 @@ from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.hosts.installation import artefact
 from raftcluster.internal.background import Background
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import Host
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.limits import REFUSAL_LOG_SECONDS
@@ -121,7 +122,7 @@ class Auditor(Background):
         if self._last is None:
             self._compare()
         genesis = self._directory.path / GENESIS
-        if self._last is None and genesis.exists():
+        if self._last is None and exists(genesis):
             self._keep(ObservedCluster.at_genesis(read_file(genesis)))
         if self._last is not None:
             self._feed.begin()

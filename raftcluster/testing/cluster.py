@@ -23,6 +23,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.threads import ThreadPool
 from raftcluster.machine import StateMachine
@@ -281,7 +282,7 @@ class Cluster:
             ReplicasDiffer: The nodes differ, one has been excluded, or a command differs in another process.
             Damaged: A node has stored data that cannot be read.
         """
-        if not self._temporary.exists():  # It was closed.
+        if not exists(self._temporary):  # It was closed.
             return
         for number in self._nodes.keys() - self._healthy().keys():
             self._end(number, ControlledNode.close)

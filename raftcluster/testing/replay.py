@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value, unpack, unpack_items
 from raftcluster.consensus import operations
+from raftcluster.internal.file_status import exists
 from raftcluster.objects.batch_command import calls_in, is_batch, method_of
 from raftcluster.testing.agreement import describe_table
 from raftcluster.testing.recording import MachineCall, Recording
@@ -161,7 +162,7 @@ def _run_process(job: Path, answer: Path, host: _Host, seconds: float) -> str:
         return f"has not ended within {seconds:.0f} s"
     except OSError as error:
         return f"has not started: {error}"
-    if process.returncode == 0 and answer.exists():
+    if process.returncode == 0 and exists(answer):
         return ""
     lines = output.read_text(errors="replace").strip().splitlines() or ["no message"]
     return f"has ended with status {process.returncode}: {lines[-1]}"

@@ -33,6 +33,7 @@ from raftcluster import native
 from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.remote.shell import run
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.file_status import exists, is_dir, is_file, is_symlink
 from raftcluster.internal.limits import MIB
 from raftcluster.native.sources import checksum
 from raftcluster.storage.directory import open_file
@@ -177,7 +178,7 @@ def installed_from() -> Path | None:
     The result is None if the program was installed in another way.
     """
     folder = Path(sys.prefix).parent
-    return folder if (folder / SUMS).is_file() and (folder / WHEELS).is_dir() else None
+    return folder if is_file(folder / SUMS) and is_dir(folder / WHEELS) else None
 
 
 def running() -> str:
@@ -194,7 +195,7 @@ def build(folder: Path) -> Artefact:
         distributions,
     )  # Slow, and a node does not need it.
 
-    if folder.exists() and any(folder.iterdir()):
+    if exists(folder) and any(folder.iterdir()):
         raise Refusal(f"{folder} is not empty", subject=str(folder), remedy="name a folder that is not there yet")
     try:
         installed = distribution(PACKAGE)
@@ -283,7 +284,7 @@ def _checkout(installed: Distribution) -> Path | None:
     if "dir_info" not in origin:
         return None
     path = Path(unquote(urlsplit(origin["url"]).path))
-    if not (path / "pyproject.toml").is_file():  # What an index has under this name may be another program.
+    if not is_file(path / "pyproject.toml"):  # What an index has under this name may be another program.
         text = f"{PACKAGE} was installed from {path}, which is gone"
         raise Refusal(text, subject=str(path), remedy=f"put the sources there again, or {_GIVE}")
     return path
@@ -293,14 +294,14 @@ def _copy(checkout: Path, target: Path) -> Path:
     """Copy the files that the wheel is made of, without the links that serve static tools."""
 
     def ignored(folder: str, names: list[str]) -> set[str]:
-        return {each for each in names if each.endswith(("__pycache__", ".so")) or (Path(folder) / each).is_symlink()}
+        return {each for each in names if each.endswith(("__pycache__", ".so")) or is_symlink(Path(folder) / each)}
 
     target.mkdir()
     for name in _SOURCES:
         source = checkout / name
-        if source.is_dir():
+        if is_dir(source):
             shutil.copytree(source, target / name, ignore=ignored)
-        elif source.exists():
+        elif exists(source):
             shutil.copyfile(source, target / name)
     folder = target / PACKAGE / "native"
     built = native.EXTENSION

@@ -15,6 +15,7 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import installed_from
 from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, UNIT, USER
 from raftcluster.hosts.remote.shell import run
+from raftcluster.internal.file_status import is_file
 
 PACKAGE_FILES: Final = Path("/var/lib/dpkg/info/raftcluster.list")
 SECONDS: Final = 330.0
@@ -49,11 +50,11 @@ def here() -> Software:
 def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
     """Return the program in the folder `release`."""
     prefix = release.parent.parent
-    if package_files.is_file() and str(release) in package_files.read_text().splitlines():
+    if is_file(package_files) and str(release) in package_files.read_text().splitlines():
         return Software(package=True)
     before = prefix / "before"
     directory = prefix / "directory"
-    if not before.is_file() or not directory.is_file():
+    if not is_file(before) or not is_file(directory):
         return Software()
     return Software(prefix, directory.read_text().strip(), before.read_text().splitlines())
 

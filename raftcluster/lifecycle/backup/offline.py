@@ -25,6 +25,7 @@ from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.threads import ThreadPool
 from raftcluster.internal.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
@@ -226,7 +227,7 @@ def replay(
 def check_finished(path: Path) -> None:
     """Raise `StorageRefusal` if `restore`, `recover` or `rejoin` of the data directory `path` was interrupted."""
     for file, verb in ((RESTORE, "restore"), (RECOVER, "recover"), (REJOIN, "rejoin")):
-        if (path / file).exists():
+        if exists(path / file):
             raise StorageRefusal(
                 f"`raftcluster {verb}` was begun in {path} and is not finished",
                 subject=str(path),

@@ -34,6 +34,7 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.threads import ThreadPool
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
@@ -235,7 +236,7 @@ def preview(
                 members,
                 0 if view.active is None else view.active.number,
                 read_revision(state.applier.tables("config")),
-                (directory.path / RECOVER).exists(),
+                exists(directory.path / RECOVER),
                 _possible_loss(directory, state, me, answering, recovered, chosen),
             )
 
@@ -286,7 +287,7 @@ def recover(
         everything = MachineSet(machines, chosen)
         with _open(directory, node, everything, features) as state:
             answering, recovered = _ask_members(directory, state, node)
-            if not force and not (directory.path / RECOVER).exists():
+            if not force and not exists(directory.path / RECOVER):
                 _check_no_unnoticed_recovery(node, recovered)
             possible_loss = _possible_loss(directory, state, node["node_id"], answering, recovered, chosen)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
@@ -425,7 +426,7 @@ def _possible_loss(
     extensions: Sequence[Extension],
 ) -> str:
     losses = [*map(str, _later_changes(answering)), _loss_since_stop(state.view(), state, me)]
-    if (fault := state.examination.data_fault) and not (directory.path / RECOVER).exists():
+    if (fault := state.examination.data_fault) and not exists(directory.path / RECOVER):
         losses.append(f"{fault.message}, so a recovery here loses any change after entry {state.last[0]}")
     losses += [f"{each.name} was recovered already, and this node lacks its later changes" for each in recovered]
     for extension in extensions:

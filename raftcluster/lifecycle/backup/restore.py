@@ -28,6 +28,7 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
+from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.progress import occasionally
 from raftcluster.internal.time_jumps import LARGE_JUMP_MS, check_today, describe_days
@@ -150,7 +151,7 @@ def restore(
         )
     node_id = str(uuid.uuid4())
     cluster_id = str(uuid.uuid4())
-    with DataDirectory.begin(path, lambda root: (root / RESTORE).exists()) as directory:
+    with DataDirectory.begin(path, lambda root: exists(root / RESTORE)) as directory:
         _clear(directory)
         machine_record.write(directory, machine_record.MachineRecord(summary.schema))
         install(directory, file, summary.sha256, kinds, occasionally(progress))
@@ -262,7 +263,7 @@ def _clear(directory: DataDirectory) -> None:
     directory.write(RESTORE, json.dumps({"begun_at": int(time.time())}).encode())
     for folder in (directory.tables, directory.log, directory.path / "certificates"):
         for each in folder.iterdir():
-            shutil.rmtree(each) if each.is_dir() else each.unlink()
+            shutil.rmtree(each) if is_dir(each) else each.unlink()
     (directory.path / "node.json").unlink(missing_ok=True)
 
 

@@ -27,6 +27,7 @@ from raftcluster.hosts.addresses import is_address
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.internal import fan_out, limits
+from raftcluster.internal.file_status import exists
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
@@ -312,7 +313,7 @@ class EmptyHost:
         self._roster.check_new_secret()
         log.info("all listed hosts are empty: %s founds cluster %s", self._name, self._roster.name)
         self._remove_table()
-        if (self._path / "join.json").exists():  # No member is left of the cluster that this host was joining.
+        if exists(self._path / "join.json"):  # No member is left of the cluster that this host was joining.
             with DataDirectory.open(self._path) as directory:
                 Keystore(directory, "", "").forget([UNNUMBERED, *directory.generations()])
                 directory.remove("join.json")

@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
+from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.files import limits, postfix
@@ -154,7 +155,7 @@ class Writer:
         return problems
 
     def _prepare_folder(self) -> None:
-        if not self._folder.is_dir():
+        if not is_dir(self._folder):
             self._folder.mkdir()
             self._folder.chmod(0o755)
         with suppress(OSError):
@@ -166,7 +167,7 @@ class Writer:
         A file's first version is not checked, because a missing file would be worse.
         """
         is_new = self._written.get(name, _NOT_WRITTEN).value != value
-        if is_new and (self._folder / name).exists():
+        if is_new and exists(self._folder / name):
             # The administrator may have overruled a doubt, so only a certain fault keeps the former file.
             check_usable(configuration, uses, name, unpack(name, value), force=True)
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raftcluster.internal import limits as core_limits
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.limits import KIB, MIB
 from raftcluster.mail.maillog import limits
 from raftcluster.mail.maillog.entry import Decision, MailLogEntry, parse, sequence_of, time_of, to_lines
@@ -236,7 +237,7 @@ class Appender:
         path = self._next()
         if newest is not None and newest.path.stat().st_size < self.settings.file_bytes:
             path = newest.path
-        if path.exists():
+        if exists(path):
             _cut_torn_line(path)
         self._open(path)
         self._needs_new_file = False

@@ -21,6 +21,7 @@ from typing import Final
 
 from raftcluster.internal import limits
 from raftcluster.internal.background import Background
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.supervision import Supervision
@@ -49,7 +50,7 @@ ERROR_LOG_SECONDS: Final = 30.0
 
 def free_bytes(folder: Path) -> int:
     """Return the disk space available to this user."""
-    found = os.statvfs(folder if folder.exists() else folder.parent)
+    found = os.statvfs(folder if exists(folder) else folder.parent)
     return found.f_bavail * found.f_frsize
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from raftcluster.internal.file_status import exists
 from raftcluster.mail.files.content import is_name
 from raftcluster.mail.files.usage import CHANGED, PROXIED, find_uses, is_noticed
 from raftcluster.mail.postconf import Configuration, split_list
@@ -25,7 +26,7 @@ def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
     Which file serves which purpose is the administrator's choice, so no line names a file for the first time.
     """
     changed = Path(folder, CHANGED)
-    if not changed.exists():  # The node has not written it yet, and a missing table defers mail.
+    if not exists(changed):  # The node has not written it yet, and a missing table defers mail.
         return
     edits.explain("Tables: have Postfix notice a change of a shared file without a reload.")
     uses = find_uses(configuration, changed.parent)

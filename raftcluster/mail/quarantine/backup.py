@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from raftcluster import codec
 from raftcluster.errors import Unavailable
 from raftcluster.extension import RecordedFiles
+from raftcluster.internal.file_status import is_file
 from raftcluster.internal.host import Host
 from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.mail.quarantine.copies.census import Census
@@ -61,7 +62,7 @@ class MessageFiles(RecordedFiles):
         return True
 
     def count_absent(self, directory: Path, names: Iterable[str]) -> int:
-        return sum(not (directory / self._folder / name).is_file() for name in names)
+        return sum(not is_file(directory / self._folder / name) for name in names)
 
     def count_only_on(self, node_id: str) -> int:
         return self._census.count_only_on(node_id)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.limits import MIB
 from raftcluster.mail.quarantine.file_sizes import GROUPS, FileSizes, group_of
 from raftcluster.mail.quarantine.machine import QuarantineFull
@@ -67,7 +68,7 @@ class MessageStore:
             return not self._is_read
 
     def __contains__(self, ident: str) -> bool:
-        return self.has_noted(ident) and (self.folder / ident).exists()
+        return self.has_noted(ident) and exists(self.folder / ident)
 
     def has_noted(self, ident: str) -> bool:
         """Say whether a message is stored, without asking the disk. A file that was deleted by hand may still count."""

@@ -39,6 +39,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.file_status import exists
 from raftcluster.membership import manifest_chain
 from raftcluster.membership.features import checked
 from raftcluster.membership.joining import address_trial
@@ -309,7 +310,7 @@ def _from_token(token: Token, links: Sequence[ManifestLink]) -> list[ManifestLin
 
 def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
     """Open a new directory, or one that an earlier attempt to join has begun."""
-    return DataDirectory.begin(path, lambda root: (root / "join.json").exists())
+    return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
 
 
 def _begin_attempt(directory: DataDirectory, token_id: str) -> str:

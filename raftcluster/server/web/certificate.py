@@ -13,6 +13,7 @@ from typing import Final
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.file_status import exists
 from raftcluster.internal.limits import MIB
 from raftcluster.node.node import CoreNode
 from raftcluster.transport import certificates, tls
@@ -35,8 +36,8 @@ class WebCertificate:
         """Create the files for `host` and the node's names, unless they exist. Raises `Refusal`."""
         self._node = node
         self._files = node.directory.path / CERTIFICATE, node.directory.path / KEY
-        if not self._files[0].exists():
-            if not self._files[1].exists():
+        if not exists(self._files[0]):
+            if not exists(self._files[1]):
                 node.directory.write(KEY, certificates.new_key())
             names = [node.name, node.facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
             key = _read(self._files[1])

@@ -19,6 +19,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.file_status import exists
 from raftcluster.server.web import desk_links
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ def _renew_secret(node: CoreNode) -> None:
 def secret(node: CoreNode) -> bytes:
     """Return the node's secret. A missing or truncated one is replaced. Raises as `DataDirectory.write` does."""
     file = node.directory.path / SECRET
-    if not file.exists() or file.stat().st_size < SECRET_BYTES:
+    if not exists(file) or file.stat().st_size < SECRET_BYTES:
         _renew_secret(node)
     return file.read_bytes()
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from raftcluster.internal.file_status import is_file
 from raftcluster.mail.greylist.importers.sources import output_of, text_lines
 
 _MAGIC: Final = bytes.fromhex("00053162")
@@ -43,7 +44,7 @@ _DUMP: Final = (
 
 
 def is_database(path: Path) -> bool:
-    if not path.is_file():  # A pipe can be read only once.
+    if not is_file(path):  # A pipe can be read only once.
         return False
     with path.open("rb") as file:
         return file.read(16)[12:] in (_MAGIC, _MAGIC[::-1])

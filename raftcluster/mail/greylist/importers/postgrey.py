@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.mail.greylist.importers import berkeley_db, postgrey_options
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory
 from raftcluster.mail.greylist.importers.sources import opened, text_blocks, text_lines
@@ -39,7 +40,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
                 _take(key, value, found)
             except ROW_ERRORS as error:
                 found.skip_row(key, error)
-    near = [each if each.is_dir() else each.parent for each in ([config] if config else []) + paths]
+    near = [each if is_dir(each) else each.parent for each in ([config] if config else []) + paths]
     for about in ("client", "recipient"):
         found.lists += [(path, about) for path in _whitelists(options.get(f"whitelist-{about}s", []), about, near)]
     widths = found.setting("network4"), found.setting("network6")
@@ -59,11 +60,11 @@ def read(sources: list[str], config: Path | None) -> Inventory:
 
 
 def _dump(path: Path, found: Inventory) -> Iterator[str]:
-    if path.is_dir():
+    if is_dir(path):
         path /= "postgrey.db"
     if berkeley_db.is_database(path):
         clients = path.with_name("postgrey_clients.db")
-        files = [path, clients] if clients != path and clients.exists() else [path]
+        files = [path, clients] if clients != path and exists(clients) else [path]
         found.sources += map(str, files)
         yield from berkeley_db.to_dump(files)
         return
@@ -110,11 +111,11 @@ def _whitelists(named: list[str], about: str, near: list[Path]) -> list[Path]:
     """
     if named:
         return [
-            next((each for each in (path, *(place / path.name for place in near)) if each.exists()), path)
+            next((each for each in (path, *(place / path.name for place in near)) if exists(each)), path)
             for path in map(Path, named)
         ]
     names = [f"{prefix}whitelist_{about}s{suffix}" for prefix in ("", "postgrey_") for suffix in ("", ".local")]
     for directory in (*near, *(postgrey_options.ETC / name for name in ("postgrey", "postfix"))):
-        if files := [directory / name for name in names if (directory / name).exists()]:
+        if files := [directory / name for name in names if exists(directory / name)]:
             return files
     return []

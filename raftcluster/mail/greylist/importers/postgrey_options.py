@@ -10,6 +10,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.internal.file_status import exists
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import read_options
 from raftcluster.mail.greylist.machine.settings import DAY, HOUR
@@ -41,7 +42,7 @@ def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
                 found.sources.append(f"the options of process {pid}")
                 return options
         usual = (ETC / folder / "postgrey" for folder in ("default", "sysconfig", "conf.d"))
-        config = next(filter(Path.exists, usual), None)
+        config = next(filter(exists, usual), None)
     if config is None:
         found.notes.append("postgrey's options were not found, so its defaults are assumed; --config names their file.")
         return {}
@@ -51,9 +52,7 @@ def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
 
 def directory_of(options: Options) -> Path:
     """Return the directory of the databases."""
-    return (
-        Path(options["dbdir"][-1]) if "dbdir" in options else next(filter(Path.exists, _DIRECTORIES), _DIRECTORIES[0])
-    )
+    return Path(options["dbdir"][-1]) if "dbdir" in options else next(filter(exists, _DIRECTORIES), _DIRECTORIES[0])
 
 
 def translate(options: Options, found: Inventory) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.file_status import exists, is_socket
 from raftcluster.mail.greylist.importers import redis_db
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import head_of, opened, read_options
@@ -63,7 +64,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
 def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
     usual = (ETC / folder / "greylist.conf" for folder in ("local.d", "override.d"))
     options: dict[str, str] = {}
-    paths = [config] if config else filter(Path.exists, usual)
+    paths = [config] if config else filter(exists, usual)
     for path in paths:
         found.sources.append(str(path))
         options |= {name: "".join(values) for name, *values in _OPTION.findall(read_options(path)) if name}
@@ -76,7 +77,7 @@ def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
     for name in sorted(options.keys() & {"greylist_min_score", "whitelist_symbols", "message_func"}):
         found.skip(name, "there is no such setting")
     local = config.parent if config else ETC / "local.d"
-    files = [path for path in (local / _DOMAINS, local / "maps.d" / _DOMAINS) if path.exists()]
+    files = [path for path in (local / _DOMAINS, local / "maps.d" / _DOMAINS) if exists(path)]
     for name, kind in (("whitelisted_ip", "client"), ("whitelist_domains_url", "client-name")):
         for item in re.findall(r"""[^\s\[\]"',]+""", re.sub("#.*", "", options.get(name, ""))):
             place = re.sub(r"\$\{?(?:LOCAL_)?CONFDIR\}?", str(local.resolve().parent), item).removeprefix("file://")
@@ -103,7 +104,7 @@ def _number(options: dict[str, str], name: str, default: int) -> int:
 
 
 def _items(source: str, prefix: str, found: Inventory) -> Iterator[redis_db.Item]:
-    if "://" in source or Path(source).is_socket():
+    if "://" in source or is_socket(Path(source)):
         yield from redis_db.from_server(source, f"{prefix}*")
         return
     with opened(Path(source)) as file:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
+from raftcluster.internal.file_status import exists
 from raftcluster.mail.greylist.importers import sql_dump
 from raftcluster.mail.greylist.importers.inventory import (
     ROW_ERRORS,
@@ -48,7 +49,7 @@ _TABLES: Final = {
 def read(sources: list[str], config: Path | None) -> Inventory:
     """Read SQLite files or dumps."""
     found = Inventory(defaults={"delay": 5 * MINUTE, "window": DAY, "life": 60 * DAY, "network4": 24, "network6": 64})
-    options = _configure(config or CONFIG, found) if config or CONFIG.exists() else {}
+    options = _configure(config or CONFIG, found) if config or exists(CONFIG) else {}
     found.port = re.split("[:/]", options.get("unix") or options.get("inet", "2501"))[-1]
     if not sources and options.get("db_type") != "SQLite":
         raise Rejected("sqlgrey's database was not named", subject="source", remedy=_REMEDY)
@@ -97,8 +98,8 @@ def _configure(config: Path, found: Inventory) -> dict[str, str]:
                 found.skip(f"{name} = {value}", "there is no such setting")
     names = [f"clients_{kind}_whitelist{suffix}" for kind in ("ip", "fqdn") for suffix in ("", ".local")]
     directory = Path(options.get("conf_dir", config.parent))
-    directory = directory if directory.exists() else config.parent
-    found.lists = [(directory / name, "client") for name in names if (directory / name).exists()]
+    directory = directory if exists(directory) else config.parent
+    found.lists = [(directory / name, "client") for name in names if exists(directory / name)]
     return options
 
 

@@ -1,0 +1,52 @@
+"""Tells whether a file is there, and raises `OSError` if the system cannot say.
+
+From Python 3.14 on, the methods of `Path` with these names return False for every error. A node would then take a log
+or a key for missing when its disk fails, or when its user may not look into the folder.
+"""
+
+from __future__ import annotations
+
+import errno
+import stat
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+_NO_FILE: Final = (errno.ENOENT, errno.ENOTDIR, errno.EBADF, errno.ELOOP)
+"""These errors show that a path leads to no file."""
+
+
+def exists(path: Path) -> bool:
+    """Return True if the path leads to a file of any kind."""
+    return _has_mode(path, lambda mode: True)
+
+
+def is_dir(path: Path) -> bool:
+    """Return True if the path leads to a directory."""
+    return _has_mode(path, stat.S_ISDIR)
+
+
+def is_file(path: Path) -> bool:
+    """Return True if the path leads to a regular file."""
+    return _has_mode(path, stat.S_ISREG)
+
+
+def is_socket(path: Path) -> bool:
+    """Return True if the path leads to a Unix socket."""
+    return _has_mode(path, stat.S_ISSOCK)
+
+
+def is_symlink(path: Path) -> bool:
+    """Return True if the path itself is a symbolic link."""
+    return _has_mode(path, stat.S_ISLNK, follow_symlinks=False)
+
+
+def _has_mode(path: Path, is_wanted: Callable[[int], bool], *, follow_symlinks: bool = True) -> bool:
+    try:
+        return is_wanted(path.stat(follow_symlinks=follow_symlinks).st_mode)
+    except ValueError:  # No file can have this name, for example because of a zero byte.
+        return False
+    except OSError as error:
+        if error.errno in _NO_FILE:
+            return False
+        raise
