@@ -252,7 +252,7 @@ def test_a_large_event_is_lost_without_a_memory_file(tmp_path: Path, monkeypatch
     def none(*arguments: object) -> int:
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(os, "memfd_create", none)
+    monkeypatch.setattr(os, "memfd_create", none, raising=False)  # Some builds of Python lack it.
     with listener(tmp_path / "journal"):
         outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=None)
         assert outlet.send(event("node-failed", reason="x" * 500_000)) == ""

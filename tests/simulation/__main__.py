@@ -29,6 +29,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import multiprocessing
 import sys
 import time
 from collections import Counter
@@ -101,7 +102,8 @@ def all_of(work: list[Portion], workers: int, disabled: Collection[str]) -> Iter
         collect_less()
         yield from ((portion, carry_out(portion, disabled)) for portion in work)
         return
-    with ProcessPoolExecutor(workers, initializer=collect_less) as pool:
+    # Only a fork finds the functions of a package's `__main__`, and from Python 3.14 on that is not the default.
+    with ProcessPoolExecutor(workers, multiprocessing.get_context("fork"), initializer=collect_less) as pool:
         yield from zip(work, pool.map(carry_out, work, [disabled] * len(work)), strict=True)
 
 

@@ -44,9 +44,9 @@ def test_a_set_of_ids_is_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> None:
         assert [ident for batch in packed.batches(3) for ident in batch] == sorted(plain, reverse=True)
 
 
-def test_a_message_takes_few_bytes_of_memory() -> None:
+def memory_of_messages(count: int) -> int:
     dice = random.Random(SEED)
-    ids = [dice.randbytes(16).hex() for _ in range(10_000)]
+    ids = [dice.randbytes(16).hex() for _ in range(count)]
     sizes = FileSizes()
     tracemalloc.start()
     try:
@@ -56,7 +56,13 @@ def test_a_message_takes_few_bytes_of_memory() -> None:
         used, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert used < 50 * len(packed)
+    assert len(packed) == count
+    return used
+
+
+def test_a_message_takes_few_bytes_of_memory() -> None:
+    """The difference leaves out the fixed cost of the groups, which depends on the version of Python."""
+    assert memory_of_messages(30_000) - memory_of_messages(10_000) < 50 * 20_000
 
 
 def test_a_folder_is_read_in_steps_and_changes_by_hand_are_noted(
