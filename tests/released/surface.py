@@ -16,6 +16,7 @@ import sys
 import tempfile
 import typing
 from collections.abc import Iterator
+from enum import Enum
 from functools import cache
 from pathlib import Path
 from types import ModuleType
@@ -123,6 +124,8 @@ UNDOCUMENTED = """
     raftcluster.extension.Call.is_brief node.has_app
 """.split()
 """Names and fields of results that only the library itself uses. No release records them, so they may change."""
+OF_ENUMS = {"raftcluster.discovery.candidate.Reach.__init__", "raftcluster.discovery.candidate.State.__init__"}
+"""Releases have recorded these constructors, but they are Python's own, and differ between its versions."""
 FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}
 """Methods of `Node` that serve other nodes."""
 MADE_BY_NODES = {"Config", "Greylist", "Lease", "Leases", "NotReplayed", "Notifications", "Quarantine"}
@@ -155,7 +158,7 @@ def recorded(release: str) -> Surface:
     found: Surface = {}
     for each in (*before(release), release):
         found |= json.loads(recorded_file(each, "surface.json").read_text())
-    return found
+    return {name: about for name, about in found.items() if name not in OF_ENUMS}
 
 
 def write_changes(file: Path, earlier: Surface, present: Surface) -> None:
@@ -192,7 +195,7 @@ def _described(name: str, thing: Any) -> Iterator[tuple[str, Any]]:
     if isinstance(thing, type) and thing.__module__.startswith("raftcluster"):
         yield name, {"bases": _bases(thing)}
         if thing.__name__ not in MADE_BY_NODES and not (
-            getattr(thing, "_is_protocol", False) or typing.is_typeddict(thing)
+            getattr(thing, "_is_protocol", False) or typing.is_typeddict(thing) or issubclass(thing, Enum)
         ):
             yield f"{name}.__init__", {"call": _parameters(thing)}
         if thing.__name__ not in SEEN_AS_PARTS:
@@ -234,9 +237,9 @@ def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
 
 def _public(kind: type) -> list[str]:
     """Members and fields, without those of Python's own classes."""
-    ours = [vars(each) for each in kind.__mro__ if each.__module__.startswith("raftcluster")]
+    ours = [each for each in kind.__mro__ if each.__module__.startswith("raftcluster")]
     return sorted(
-        {name for each in ours for name in (*each, *each.get("__annotations__", ())) if not name.startswith("_")}
+        {name for each in ours for name in (*vars(each), *inspect.get_annotations(each)) if not name.startswith("_")}
     )
 
 
