@@ -100,7 +100,7 @@ class SwitchGuard:
         caller_types = unpack_types(caller or definition.types[name])
         last_old_version = self._last_converted(name, definition, caller_types.tables)
         if not last_old_version:
-            return proposal  # Its results mean the same in all versions.
+            return proposal  # No `upgrade=` converts what this method returns.
 
         def on_result(result: Value, error: RaftclusterError | None) -> None:
             if error is None and _has_values(proposal.command, result):

@@ -144,7 +144,7 @@ class Writer:
                 if self._write(name, wanted[name]):
                     log.info("%s is written", self._folder / name)
                     if name.endswith(PATTERNS) or name in read_once:
-                        self._written.pop(CHANGED, None)  # So it is written again below.
+                        self._written.pop(CHANGED, None)  # This makes the last step replace the table `CHANGED`.
 
         for_postfix = [name for name in names if not name.endswith(".txt") or name in read_once]
         tables = [name for name in for_postfix if name not in problems]
