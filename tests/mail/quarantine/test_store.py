@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import random
+import sys
 import tracemalloc
 from pathlib import Path
 
@@ -63,6 +64,8 @@ def memory_of_messages(count: int) -> int:
 def test_a_message_takes_few_bytes_of_memory() -> None:
     """The difference leaves out the fixed cost of the groups, which depends on the version of Python."""
     assert memory_of_messages(30_000) - memory_of_messages(10_000) < 50 * 20_000
+    if sys.version_info < (3, 15):
+        assert memory_of_messages(10_000) < 50 * 10_000
 
 
 def test_a_folder_is_read_in_steps_and_changes_by_hand_are_noted(
