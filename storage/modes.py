@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import MissingPrivilege
-from raftcluster.internal.file_status import exists, is_symlink
+from raftcluster.internal.file_status import exists, tree_without_links
 from raftcluster.storage.directory import EVENTS
 
 _PRIVATE: Final = ("certificates", "log", "tables", "local", "former", "rejoin-*")
@@ -48,5 +48,5 @@ def _forbidden_bits(root: Path, folders: Iterable[str]) -> Iterator[tuple[Path, 
     # Such a folder may have very many files. They are visited only if other users can enter it.
     exposed = [name for name in folders if exists(root / name) and (root / name).stat().st_mode & 0o007]
     for patterns, forbidden in ((_PRIVATE, 0o077), ((*_FOR_GROUP, *exposed), 0o007)):
-        for top in (each for pattern in patterns for each in root.glob(pattern) if not is_symlink(each)):
-            yield from ((each, forbidden) for each in (top, *top.rglob("*")) if not is_symlink(each))
+        for top in (each for pattern in patterns for each in root.glob(pattern)):
+            yield from ((each, forbidden) for each in tree_without_links(top))

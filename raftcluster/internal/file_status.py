@@ -7,6 +7,7 @@ or a key for missing when its disk fails, or when its user may not look into the
 from __future__ import annotations
 
 import errno
+import os
 import stat
 from collections.abc import Callable
 from pathlib import Path
@@ -26,9 +27,9 @@ def is_dir(path: Path) -> bool:
     return _has_mode(path, stat.S_ISDIR)
 
 
-def is_file(path: Path) -> bool:
-    """Return True if the path leads to a regular file."""
-    return _has_mode(path, stat.S_ISREG)
+def is_file(path: Path, *, follow_symlinks: bool = True) -> bool:
+    """Return True if the path leads to a regular file. A link that is not followed is none."""
+    return _has_mode(path, stat.S_ISREG, follow_symlinks=follow_symlinks)
 
 
 def is_socket(path: Path) -> bool:
@@ -39,6 +40,17 @@ def is_socket(path: Path) -> bool:
 def is_symlink(path: Path) -> bool:
     """Return True if the path itself is a symbolic link."""
     return _has_mode(path, stat.S_ISLNK, follow_symlinks=False)
+
+
+def tree_without_links(top: Path) -> list[Path]:
+    """Return `top` and all that can be listed below it, except symbolic links.
+
+    `Path.rglob` of Python 3.11 stops at a link whose target cannot be reached.
+    """
+    if is_symlink(top):
+        return []
+    below = [Path(where, name) for where, folders, files in os.walk(top) for name in folders + files]
+    return [top, *(each for each in below if not is_symlink(each))]
 
 
 def _has_mode(path: Path, is_wanted: Callable[[int], bool], *, follow_symlinks: bool = True) -> bool:

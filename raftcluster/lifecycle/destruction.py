@@ -25,7 +25,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
-from raftcluster.internal.file_status import is_file
+from raftcluster.internal.file_status import is_file, tree_without_links
 from raftcluster.internal.host import Host
 from raftcluster.internal.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.forming.mark import Mark
@@ -320,6 +320,6 @@ def bury(
 
 
 def _size(path: Path) -> str:
-    files = [path] if is_file(path) else [each for each in path.rglob("*") if is_file(each)]
-    size = sum(each.stat().st_size for each in files)
+    """Return how much a removal of `path` deletes. The target of a link stays, and so it does not count."""
+    size = sum(each.stat().st_size for each in tree_without_links(path) if is_file(each))
     return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"

@@ -31,7 +31,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Stora
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
-from raftcluster.internal.file_status import exists, is_dir, is_symlink
+from raftcluster.internal.file_status import exists, is_symlink
 from raftcluster.internal.steps import Step
 from raftcluster.internal.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
@@ -188,7 +188,7 @@ def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], stayin
     if old.get("firewall"):
         Nft().ruleset()
     for entry in _member_data(directory.path, staying):
-        if entry.is_mount() or (is_symlink(entry) and is_dir(entry)):
+        if os.path.ismount(entry) or (is_symlink(entry) and os.path.isdir(entry)):
             raise StorageRefusal(
                 f"{entry} is a mount point or a link, and cannot be set aside",
                 subject=str(entry),

@@ -387,7 +387,7 @@ def verify(path: str | os.PathLike[str]) -> CertificateReport:
     with DataDirectory.look(path) as directory:
         node = directory.read_node()
         keystore = Keystore(directory, node["cluster_id"], node["node_id"])
-        files = sum(1 for entry in files_below(directory.path) if is_file(entry))
+        files = sum(1 for entry in files_below(directory.path) if is_file(entry, follow_symlinks=False))
         problems = [f"{file} holds the private key of a root" for file in keystore.root_keys()]
         problems += _check_modes(directory.path / "certificates")
         while True:

@@ -113,9 +113,9 @@ def wipe(
     for name in (*_REMOVED_FIRST, *sorted(other_names)):
         failpoints.reach("destroy.wipe")
         target = root / name
-        if is_dir(target) and not is_symlink(target):
+        if not is_symlink(target) and is_dir(target):
             shutil.rmtree(target)
-        elif exists(target) or is_symlink(target):
+        elif is_symlink(target) or exists(target):
             target.unlink()
         else:
             continue

@@ -23,7 +23,7 @@ from typing import Final
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageFailed
-from raftcluster.internal.file_status import exists, is_dir, is_file, is_symlink
+from raftcluster.internal.file_status import exists, is_dir, is_file
 from raftcluster.membership.manifests import ManifestLink, endorsed
 from raftcluster.membership.records import rejected
 from raftcluster.storage.directory import DataDirectory, damaged, files_below, read_file
@@ -203,7 +203,7 @@ class Keystore:
                 if number in self.rooted():  # Otherwise the running node has just deleted this generation.
                     raise
         roots += [link.root for link in self.readable_chain() if link.root]
-        files = [path for path in files_below(self._directory.path) if is_file(path) and not is_symlink(path)]
+        files = [path for path in files_below(self._directory.path) if is_file(path, follow_symlinks=False)]
         return [file for file in files if _has_key_of(file, roots)]
 
     def chain(self) -> list[ManifestLink]:

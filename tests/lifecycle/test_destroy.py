@@ -21,7 +21,7 @@ from raftcluster.membership.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import archive
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import UNREACHABLE, eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 
@@ -87,6 +87,24 @@ def test_the_directories_can_be_used_again_at_once(three: Cluster) -> None:
         assert again.nodes[0].cluster_id == again.nodes[1].cluster_id != before
         assert [each.name for each in again.nodes[1].members.list()] == ["mx0", "mx1"]
         assert [each["event"] for each in events(three.path(0))].count("cluster-destroyed") == 1, "and is remembered"
+
+
+def test_links_in_the_data_directory_are_not_followed(tmp_path: Path) -> None:
+    foreign = tmp_path / "foreign"
+    foreign.mkdir()
+    (foreign / "file").write_text("It stays.")
+    targets = {"to-folder": foreign, "to-file": foreign / "file", "to-unreachable": UNREACHABLE}
+    with Cluster(tmp_path / "hosts", 1) as cluster:
+        node, path = cluster.nodes[0], cluster.path(0)
+        for name, target in targets.items():
+            (path / name).symlink_to(target)
+            (path / "local" / name).symlink_to(target)
+        assert node.certs.verify().problems == []
+        (plan,) = node.teardown.plan()
+        assert {f"remove {path / name} (0 bytes)" for name in targets} <= set(plan["steps"])
+        node.destroy("test")
+        gone(cluster, 0)
+    assert (foreign / "file").read_text() == "It stays."
 
 
 def test_a_node_that_was_down_is_shown_the_tombstone_by_another_clusters_node(three: Cluster, tmp_path: Path) -> None:

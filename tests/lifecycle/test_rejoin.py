@@ -26,9 +26,10 @@ from raftcluster.membership.actions import Action, NodeState
 from raftcluster.membership.joining import join_protocol
 from raftcluster.membership.records import Generation
 from raftcluster.membership.tables import ClusterView
+from raftcluster.storage.directory import files_below
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter
-from tests.support.helpers import eventually
+from tests.support.helpers import UNREACHABLE, eventually
 from tests.support.served import program
 
 pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
@@ -53,7 +54,7 @@ def drawn(node: Node, consistency: Consistency = "linearizable") -> bytes | None
 
 
 def content(folder: Path) -> dict[str, bytes]:
-    return {str(each.relative_to(folder)): each.read_bytes() for each in folder.rglob("*") if each.is_file()}
+    return {str(each.relative_to(folder)): each.read_bytes() for each in files_below(folder) if os.path.isfile(each)}
 
 
 def command(path: Path, *arguments: str, failpoint: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -95,6 +96,7 @@ def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: py
         old = cluster.nodes[0]
         old.config.local.set("local/mine", 7)
         total = old.propose("counter", "mail")
+        (cluster.path(0) / "stray-link").symlink_to(UNREACHABLE)
         with pytest.raises(StorageRefusal, match="already used"):
             raftcluster.rejoin(cluster.path(0))
         cluster.stop(0)

@@ -31,6 +31,8 @@ server's port while it is down.
 _ports = cycle(random.SystemRandom().sample(PORTS, len(PORTS)))
 _claims = os.open(f"/tmp/raftcluster-ports-{os.getuid()}.lock", os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 """A process owns port N while it locks byte N. The path ignores TMPDIR, in which concurrent runs may differ."""
+UNREACHABLE = "/" + "x" * 256
+"""This name is too long to be looked up. It stands for a path in a closed folder, which would not stop root."""
 
 
 def eventually(condition: Callable[[], T], deadline_s: float = 60.0, what: str = "the condition") -> T:

@@ -33,6 +33,7 @@ from raftcluster.mail.greylist.importers import (
 )
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
+from tests.support.helpers import UNREACHABLE
 from tests.support.local_host import LocalHost
 
 RECORDED = Path(__file__).parent / "importers"
@@ -197,6 +198,20 @@ def test_options_and_lines_that_are_not_taken_are_named(site: Successor) -> None
     assert site.greylist.settings().delay == 1
     assert site.reason("198.18.7.1", "a@b.example", "box@example.org") == "allowed"
     assert site.reason("198.18.8.1", "a@b.example", "sales@example.org") == "opted-out"
+
+
+@pytest.mark.parametrize(
+    ("name", "option", "file"),
+    [
+        ("postgrey.txt", f"--whitelist-clients={UNREACHABLE}/partners", "partners"),
+        ("sqlgrey-mysql.sql", f"conf_dir = {UNREACHABLE}", "clients_ip_whitelist.local"),
+    ],
+    ids=["postgrey", "sqlgrey"],
+)
+def test_a_copy_serves_for_an_unreachable_whitelist(site: Successor, name: str, option: str, file: str) -> None:
+    site.file(file, "198.18.7\n")
+    assert site.move(name, option)["skipped"] == []
+    assert site.reason("198.18.7.1", "a@b.example", "box@example.org") == "allowed"
 
 
 def test_sqlgreys_database_with_domains_choices_and_whitelists(site: Successor) -> None:

@@ -8,6 +8,7 @@ With `--privacy` each key is replaced by its SHA-1.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -107,11 +108,11 @@ def _take_client(key: bytes, passes: int, last: int, found: Inventory) -> None:
 def _whitelists(named: list[str], about: str, near: list[Path]) -> list[Path]:
     """Return the whitelists that the options name, or else the usual ones.
 
-    Copies from another host are looked for in the directories `near`.
+    A copy in one of the directories `near` serves for a file that is on another host, or that this user cannot reach.
     """
     if named:
         return [
-            next((each for each in (path, *(place / path.name for place in near)) if exists(each)), path)
+            next(filter(os.path.exists, (path, *(place / path.name for place in near))), path)
             for path in map(Path, named)
         ]
     names = [f"{prefix}whitelist_{about}s{suffix}" for prefix in ("", "postgrey_") for suffix in ("", ".local")]

@@ -6,6 +6,7 @@ client and sender, and `domain_awl` has client and domain. The rows of these two
 
 from __future__ import annotations
 
+import os
 import re
 import sqlite3
 from collections.abc import Iterator
@@ -98,7 +99,8 @@ def _configure(config: Path, found: Inventory) -> dict[str, str]:
                 found.skip(f"{name} = {value}", "there is no such setting")
     names = [f"clients_{kind}_whitelist{suffix}" for kind in ("ip", "fqdn") for suffix in ("", ".local")]
     directory = Path(options.get("conf_dir", config.parent))
-    directory = directory if exists(directory) else config.parent
+    if not os.path.exists(directory) and any(exists(config.parent / name) for name in names):
+        directory = config.parent  # It has copies of files that are on another host, or that this user cannot reach.
     found.lists = [(directory / name, "client") for name in names if exists(directory / name)]
     return options
 
