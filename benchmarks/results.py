@@ -28,6 +28,7 @@ RELEASES: Final = {
     "6cfb578": "0.5",
     "1951555": "0.5.1",
     "fdf9659": "0.5.2",
+    "c81aa91": "0.6",
 }
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096

@@ -19,6 +19,7 @@ COMMITS = {
     "0.5.0": "6cfb578",
     "0.5.1": "1951555",
     "0.5.2": "fdf9659",
+    "0.6.0": "c81aa91",
 }
 """The name of each release and its commit, oldest first. See "Making a release" in CONTRIBUTING.md."""
 RELEASES = tuple(COMMITS)
