@@ -48,6 +48,8 @@ class Shortcut(NamedTuple):
     """Converts a result to plain values."""
     counter: str
     """The key in the socket's statistics under which these calls are counted."""
+    probe: Callable[[Any], None]
+    """Tries the call without a client or a lasting effect, given its owner. Raises an exception if it fails."""
 
 
 @dataclass(frozen=True, slots=True)

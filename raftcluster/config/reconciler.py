@@ -132,7 +132,7 @@ class ConfigReconciler(Background):
         self._is_confirmed = False
         self._has_read = False
         """True once the node has answered a read of the values."""
-        self._job = Job(Supervision.current().jobs, "the configuration is not applied", lifetime=math.inf)
+        self._job = Job(Supervision.current().jobs, "the configuration is not applied")
         self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
     def add(self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False) -> None:

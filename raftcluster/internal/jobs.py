@@ -2,12 +2,16 @@
 
 A job is something for which the node is run, such as deciding checks or writing a log. It only says how its attempts
 end and when its steps advance, so the alarm needs no known cause. A job that has nothing to do raises none.
+
+Only a success clears the alarm about failures, and that alarm may keep all traffic away from the node. So a job that
+can fail either retries by itself, or has a *probe*: a trial run without a client, which the alarm monitor repeats after
+a failure.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -19,8 +23,17 @@ FAILING_SECONDS: Final = 5.0
 """A job has this long to succeed again, because one short fault can end several attempts at once."""
 HANG_SECONDS: Final = 30.0
 """A step hangs when it has not advanced for this long."""
-FAILURE_ALARM_SECONDS: Final = 60.0
-"""The alarm about failures ends this long after the last one, so that a load balancer tries the node again."""
+PROBE_SECONDS: Final = 1.0
+"""Interval between the probes of a failing job."""
+QUIET_SECONDS: Final = 60.0
+"""A probe that has not reproduced a failure counts as a success only after this long without another failure.
+
+Such a probe may be blind to the fault, and must not hide it while real attempts keep failing.
+"""
+
+
+class JobFailed(Exception):
+    """Raised by a probe that knows the cause of a failure. The alarm quotes its text."""
 
 
 class Jobs:
@@ -53,6 +66,10 @@ class Jobs:
             self.now += seconds
         self._had_outage = has_outage
 
+    def due_probes(self) -> list[Job]:
+        """Return the jobs whose `run_probe` should be called now."""
+        return [job for job in self._jobs.copy() if job.is_probe_due]
+
     def troubles(self) -> list[tuple[str, str]]:
         """Return the code and the text of an alarm for each job that is not done."""
         return [(job.code, text) for job in self._jobs.copy() if (text := job.trouble)]
@@ -69,7 +86,7 @@ class Job:
         code: str = "background",
         remedy: str = "",
         patience: float = 0.0,
-        lifetime: float = FAILURE_ALARM_SECONDS,
+        probe: Callable[[], object] | None = None,
     ) -> None:
         """Add a job to `jobs`.
 
@@ -79,15 +96,18 @@ class Job:
             code: The code of the alarm.
             remedy: What to do, unless the alarm with that code has a remedy already.
             patience: No alarm comes sooner than after this many seconds, for a job that is slow by nature.
-            lifetime: The alarm about failures ends this many seconds after the last one, even without a success. Only
-                a job that tries again by itself may have a longer one, since the alarm may keep all traffic away.
+            probe: Does as much of the job as is possible without a client and without a lasting effect, and raises an
+                exception if that fails. It may wait. A job that fails only on behalf of clients must have one.
         """
         self.effect = effect
         self.code = code
         self._jobs = jobs
         self._remedy = remedy
         self._patience = patience
-        self._lifetime = lifetime
+        self._probe = probe
+        self._next_probe_at = 0.0
+        self._is_reproduced = False  # A probe has failed since the last success.
+        self._is_cleared_by_probe = False
         self.failures = 0
         """This many attempts in a row have failed."""
         self._first_failed_at = 0.0
@@ -104,12 +124,36 @@ class Job:
         hang_seconds = max(HANG_SECONDS, self._patience)
         if now - min(self._steps.copy().values(), default=now) >= hang_seconds:
             cause = f"a step has not advanced for {hang_seconds:g} s"
-        elif self._keeps_failing() and now - self._last_failed_at < self._lifetime:
+        elif self._keeps_failing() and not self._is_cleared_by_probe:
             cause = self._cause
         else:
             return ""
         text = f"{self.effect}: {cause}"
         return f"{text} ({self._remedy})" if self._remedy else text
+
+    @property
+    def is_probe_due(self) -> bool:
+        """True if the last attempt has failed, and it is time to try again without a client."""
+        is_failing = self.failures > 0 and not self._is_cleared_by_probe
+        return is_failing and self._probe is not None and self._jobs.now >= self._next_probe_at
+
+    def run_probe(self) -> None:
+        """Run the probe, and note its outcome. Unlike the other methods, this may wait."""
+        assert self._probe is not None
+        self._next_probe_at = self._jobs.now + PROBE_SECONDS
+        try:
+            with self.step():
+                self._probe()
+        except Exception as error:  # noqa: BLE001 - The alarm names it, and the real attempt was logged.
+            if self.failures:  # Otherwise a real attempt has succeeded meanwhile, which proves more.
+                self._is_reproduced = True
+                self.note_failure(str(error) if isinstance(error, JobFailed) else error)
+            return
+        if self._is_reproduced:
+            self.note_success()
+        elif self._jobs.now - self._last_failed_at >= QUIET_SECONDS:
+            # The failures stay on record, so that they add up to an alarm even if real attempts are minutes apart.
+            self._is_cleared_by_probe = True
 
     @contextmanager
     def step(self) -> Iterator[None]:
@@ -130,11 +174,13 @@ class Job:
     def note_success(self) -> None:
         """Report that an attempt has succeeded."""
         self.failures = 0
+        self._is_reproduced = False
 
     def note_failure(self, cause: BaseException | str) -> None:
         """Report that an attempt has failed, through no fault of a client. The caller logs the details."""
         self._cause = cause if isinstance(cause, str) else f"the attempts keep failing with {_describe(cause)}"
         self._last_failed_at = self._jobs.now
+        self._is_cleared_by_probe = False
         if not self.failures:
             self._first_failed_at = self._jobs.now
         self.failures += 1
@@ -142,7 +188,7 @@ class Job:
     def excuse(self) -> None:
         """Forget the failures that are no alarm yet, because an outage explains them."""
         if not self._keeps_failing():
-            self.failures = 0
+            self.note_success()
 
     def close(self) -> None:
         """End the alarm for good, because the node no longer has this job."""

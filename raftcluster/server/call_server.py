@@ -161,7 +161,7 @@ class CallServer:
         self._refused: deque[ClientConnection] = deque()
         # A host that waits for its cluster has a server, but no node yet.
         self._supervision: Supervision = getattr(node, "supervision", Supervision())
-        self._job = Job(self._supervision.jobs, f"calls on the {name} socket are not answered")
+        self._job = Job(self._supervision.jobs, f"calls on the {name} socket are not answered", probe=self._probe)
         self._cache = ConfigCache(getattr(node, "_change_count", None))
         self._facts_thread = ThreadPool(1, f"{self._name}-facts")
         self._threads = ThreadPool(2 * self.threads, self._name)
@@ -231,6 +231,12 @@ class CallServer:
     def author(self, connection: ClientConnection) -> str:
         """Return the author for those changes of a client that name none."""
         return ""
+
+    def _probe(self) -> None:
+        """Raise an error if a call with a shortcut would fail. Only those calls count as attempts of the job."""
+        for offered in self._calls.values():
+            if offered.call.shortcut is not None:
+                offered.call.shortcut.probe(offered.owner)
 
     # ---- For the connections, on the loop's thread. These names are released.
 

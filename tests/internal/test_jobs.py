@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import StorageFailed
-from raftcluster.internal.jobs import FAILING_SECONDS, FAILURE_ALARM_SECONDS, FAILURES, HANG_SECONDS, Job, Jobs
+from raftcluster.internal.jobs import FAILING_SECONDS, FAILURES, HANG_SECONDS, PROBE_SECONDS, QUIET_SECONDS, Job, Jobs
 
 
 @given(st.lists(st.sampled_from(["failure", "failure", "success", 1.0, 4.0, 1000.0])))
@@ -27,7 +27,7 @@ def test_only_a_series_of_failures_that_lasts_is_a_trouble(history: list[str | f
             jobs.advance(float(event), has_outage=False)
             ages_of_failures = [age + float(event) for age in ages_of_failures]
         keeps_failing = len(ages_of_failures) >= FAILURES and ages_of_failures[0] >= FAILING_SECONDS
-        assert bool(jobs.troubles()) == (keeps_failing and ages_of_failures[-1] < FAILURE_ALARM_SECONDS)
+        assert bool(jobs.troubles()) == keeps_failing
 
 
 @given(st.lists(st.integers(0, 2 * int(HANG_SECONDS))))
@@ -68,13 +68,45 @@ def test_an_outage_does_not_end_an_earlier_trouble() -> None:
     assert jobs.troubles() == [("background", "it is not done: the attempts keep failing with ValueError")]
 
 
-def test_a_trouble_with_a_lifetime_ends_without_attempts_and_returns_with_the_next_failure() -> None:
+def run_probes(jobs: Jobs, seconds: float) -> None:
+    """Let time pass as the alarm monitor does."""
+    for _ in range(round(seconds / PROBE_SECONDS)):
+        jobs.advance(PROBE_SECONDS, has_outage=False)
+        for job in jobs.due_probes():
+            job.run_probe()
+
+
+@given(st.integers(1, 5), st.integers(0, 300))
+def test_without_traffic_the_alarm_lasts_as_long_as_the_fault(attempts: int, seconds: int) -> None:
+    faults = [OSError(errno.EROFS, "Read-only file system")]
+
+    def probe() -> None:
+        if faults:
+            raise faults[0]
+
     jobs = Jobs()
-    job = Job(jobs, "it is not done", lifetime=60)
-    fail_often(job, ValueError())
-    jobs.advance(59, has_outage=False)
+    job = Job(jobs, "it is not done", probe=probe)
+    for _ in range(attempts):
+        job.note_failure(faults[0])
+    run_probes(jobs, FAILING_SECONDS + seconds)
+    assert "Read-only file system" in job.trouble
+    faults.clear()
+    run_probes(jobs, PROBE_SECONDS)
+    assert not job.trouble
+    jobs.advance(PROBE_SECONDS, has_outage=False)
+    assert jobs.due_probes() == []
+
+
+def test_a_probe_that_misses_the_fault_does_not_hide_failing_attempts() -> None:
+    jobs = Jobs()
+    job = Job(jobs, "it is not done", probe=lambda: None)
+    for _ in range(FAILURES):
+        run_probes(jobs, 10 * QUIET_SECONDS)
+        assert not job.trouble
+        job.note_failure(ValueError())
+    run_probes(jobs, QUIET_SECONDS - PROBE_SECONDS)
     assert job.trouble
-    jobs.advance(1, has_outage=False)
+    run_probes(jobs, PROBE_SECONDS)
     assert not job.trouble
     job.note_failure(ValueError())
     assert job.trouble

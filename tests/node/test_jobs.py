@@ -22,6 +22,7 @@ from raftcluster.internal import jobs
 from raftcluster.lifecycle.backup import schedule
 from raftcluster.mail.files import writer
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.maillog.files import Appender
 from raftcluster.mail.maillog.target import SyslogReceiver
 from raftcluster.mail.quarantine.incoming import IncomingMessage
@@ -67,6 +68,7 @@ def judges_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, seconds in {
         "internal.jobs.FAILING_SECONDS": 0.2,
         "internal.jobs.HANG_SECONDS": HANG_SECONDS,
+        "internal.jobs.PROBE_SECONDS": 0.1,
         "internal.supervision.FIRST_RETRY_SECONDS": 0.05,
         "internal.supervision.LONGEST_RETRY_SECONDS": 0.2,
         "internal.supervision.STEADY_SECONDS": 0.1,
@@ -257,6 +259,35 @@ def test_jobs_that_hang_at_an_earlier_step(site: NodeWithJobs) -> None:
         AUDIT: "changes are not recorded as events: a step has not advanced",
     }
     show_and_recover(site, words, hang)
+
+
+def test_without_traffic_alarms_last_as_long_as_their_faults(site: NodeWithJobs) -> None:
+    def fail(*arguments: object) -> None:
+        raise PlantedError
+
+    def has_alarms() -> bool:
+        summary = site.health().summary
+        return all(words in summary for words in ("takes no mail", "checks of Postfix", "calls on the workers socket"))
+
+    folder = site.folder / "mx1" / "quarantine"
+    folder.rename(site.folder / "away")
+    folder.touch()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Pipeline, "prepare", fail)
+        for attempt in (site.send_mail, site.ask_policy, site.ask_as_worker):
+            with suppress(OSError, RaftclusterError):
+                attempt()
+        eventually(has_alarms)
+        clock = site.node.supervision.jobs
+        end = clock.now + 1
+        patch.setattr(jobs, "QUIET_SECONDS", 0.0)
+        eventually(lambda: clock.now > end)
+        assert has_alarms()
+    folder.unlink()
+    (site.folder / "away").rename(folder)
+    eventually(lambda: site.health().level == "ok", what="the recovery")
+    assert list(folder.iterdir()) == []
+    assert site.node.greylist.stats()["records"] == 0
 
 
 def test_verdicts_that_do_not_reach_the_mail_log(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:

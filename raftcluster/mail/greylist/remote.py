@@ -76,7 +76,13 @@ def _verdict_fields(verdict: Verdict) -> Value:
     return list(_VERDICT_FIELDS(verdict))
 
 
-CHECK: Final = CALLS.add(Call("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks")))
+def _probe_check(extension: Any) -> None:
+    extension.greylist._probe()  # noqa: SLF001 - It is no part of the public API.
+
+
+CHECK: Final = CALLS.add(
+    Call("check", shortcut=Shortcut(is_check, _submit_check, _verdict_fields, "checks", _probe_check))
+)
 
 
 def _count_undecided(extension: Any, *, counts: Value, since: float) -> None:

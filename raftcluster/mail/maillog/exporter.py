@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import json
 import logging
-import math
 import threading
 import time
 from collections import deque
@@ -95,7 +94,6 @@ class Exporter(Background):
             code="maillog-export",
             remedy="check that the destination runs, and that this host can reach it",
             patience=ALARM_SECONDS,
-            lifetime=math.inf,
         )
         self._next_save = 0.0
         self._changed = threading.Event()

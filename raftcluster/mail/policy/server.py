@@ -134,7 +134,7 @@ class PolicyServer:
         self._problems = QuietLog(log)
         self._jobs = Supervision.current().jobs
         self._file: SocketFile | None = None
-        self._job = Job(self._jobs, "checks of Postfix are not decided")
+        self._job = Job(self._jobs, "checks of Postfix are not decided", probe=self._probe)
         self._has_seen_rcpt = False
         self._other_state = ""
         """The first state of the SMTP dialogue at which a request came before any at RCPT."""
@@ -208,6 +208,11 @@ class PolicyServer:
             self._is_closing = True
             self._poller.wake()
             self._thread.join()
+
+    def _probe(self) -> None:
+        """Raise an error unless the server could accept a connection and start a check. Any thread may call this."""
+        os.close(os.eventfd(0, os.EFD_CLOEXEC))  # A connection needs a free descriptor.
+        self._greylist._probe()  # noqa: SLF001
 
     def _post(self, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
         """Pass the answers of a batch to the server's thread. Any thread may call this."""

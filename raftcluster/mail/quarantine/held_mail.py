@@ -104,7 +104,7 @@ class HeldMail:
         quarantine.delivery_for = self.handing_back.delivery_for
         self.index = SearchIndex(host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
-        self.receiver = LmtpReceiver(listen, self.hold, folder)
+        self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
         """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
 
@@ -142,6 +142,12 @@ class HeldMail:
         self.unacknowledged.acknowledge(ident)
         self._report(ident, envelope, first)
         return ident
+
+    def probe(self) -> None:
+        """Use the folders and the cluster as `hold` does, but hold nothing. Raises the errors of `hold`."""
+        self.store.probe()
+        self.unacknowledged.acknowledge("probe")
+        self._host.query(NAME, _read_lifetime, consistency="linearizable", deadline=QUARANTINE_CAPTURE_SECONDS)
 
     def status(self) -> OptionalStatus:
         """This part of the node's status. This never waits."""

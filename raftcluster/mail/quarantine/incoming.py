@@ -75,7 +75,7 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 
 
 class Intake:
-    """The messages that are being read or stored. Only the receiver's thread may use it."""
+    """The messages that are being read or stored. Only the receiver's thread may use it, except `is_busy`."""
 
     def __init__(self, folder: Path, job: Job) -> None:
         """Large messages wait on the disk of `folder`. A failure of that disk counts as a failure of `job`."""

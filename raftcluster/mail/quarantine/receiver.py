@@ -28,7 +28,7 @@ from aiosmtpd.lmtp import LMTP
 from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.jobs import Job
+from raftcluster.internal.jobs import Job, JobFailed
 from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.internal.supervision import SupervisedPart, Supervision
 from raftcluster.internal.threads import ThreadPool
@@ -47,6 +47,7 @@ Hold = Callable[[Envelope, bytearray], str]
 _ARGUMENT: Final = re.compile(r'(FROM|TO): ?<((?:"(?:[^"\\]|\\.)*"|[^">])*)>((?: .*)?)', re.IGNORECASE)
 _HOLDING_THREADS: Final = 8
 """This many messages that have arrived are stored at once."""
+_BUSY: Final = "too many messages are arriving at once"
 _LINE_BYTES: Final = 4 * core_limits.KIB
 """Of a command: it holds the longest address with all parameters."""
 
@@ -57,12 +58,16 @@ class LmtpReceiver:
     Its creation raises `Rejected`, `AddressInUse` or `MissingPrivilege` if it cannot listen at the address.
     """
 
-    def __init__(self, address: Address, hold: Hold, folder: Path) -> None:
-        """Large messages wait on the disk of `folder` until it is their turn to be held."""
+    def __init__(self, address: Address, hold: Hold, probe: Callable[[], None], folder: Path) -> None:
+        """Large messages wait on the disk of `folder` until it is their turn to be held.
+
+        `probe` raises an error if `hold` would. It is called after a failure, until mail can be held again.
+        """
         self._thread = SupervisedPart("raftcluster-lmtp").new_thread(self._run)
-        self._job = Job(Supervision.current().jobs, "the quarantine takes no mail")
+        self._job = Job(Supervision.current().jobs, "the quarantine takes no mail", probe=self._probe)
+        self._probe_holding = probe
         self._closing = threading.Lock()
-        self._folder = folder
+        self._intake = Intake(folder, self._job)
         found = sockets.addresses(address[0])
         if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
             text = f"{sockets.text(address)} is no loopback address, and LMTP has no authentication"
@@ -91,11 +96,16 @@ class LmtpReceiver:
                 self._listener.close()
                 self._job.close()
 
+    def _probe(self) -> None:
+        if self._intake.is_busy():
+            raise JobFailed(_BUSY)
+        self._probe_holding()
+
     def _run(self) -> None:
         self._loop.run_until_complete(self._serve())
 
     async def _serve(self) -> None:
-        intake = Intake(self._folder, self._job)
+        intake = self._intake
         deferrals = QuietLog(log)
         threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
         server = await self._loop.create_server(
@@ -163,7 +173,8 @@ class _Connection(LMTP):
         elif arg:
             await self.push("501 5.5.4 the syntax is DATA")
         elif self._intake.is_busy():
-            await self.push(_deferral(self._deferrals, "451 4.3.2", "too many messages are arriving at once"))
+            self._job.note_failure(_BUSY)
+            await self.push(_deferral(self._deferrals, "451 4.3.2", _BUSY))
         else:
             with self._intake.message() as message:
                 await self.push("354 End data with <CR><LF>.<CR><LF>")

@@ -26,6 +26,8 @@ SIZE_REMEDY: Final = f"{EVICT_REMEDY}; or else discard messages, or raise --quar
 
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
+_PROBE: Final = ".probe.new"
+"""Named like an unfinished file, so that the next start deletes it after a crash."""
 _NAMES_AT_ONCE: Final = 5_000
 """This many names of the folder are read in one step."""
 
@@ -116,6 +118,14 @@ class MessageStore:
             self.check_room(len(message) - (self._files.get(ident) or 0))
             replace_file(path, message)
             self._note(ident, len(message))
+
+    def probe(self) -> None:
+        """Write a file as `put` does, and delete it. Raises the errors of the storage."""
+        path = self.folder / _PROBE
+        self._read_all()
+        with self._writing, refusals(path):
+            replace_file(path, b"probe\n")
+            path.unlink()
 
     def is_written_before(self, ident: str, moment: float) -> bool:
         """Say whether a message has a file that is older than this time. Raises the errors of the storage."""

@@ -389,8 +389,8 @@ _DISKS_AND_DATA: Final = (
             Some work of the node is not done. The text names the job or the thread, and the node's log has the errors.
 
             * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
-              row, and has not succeeded within 5 s. The alarm ends with its next success, or else a minute after the
-              last failure. If the configuration is not applied, only a success ends the alarm.
+              row, and has not succeeded within 5 s. Only a success ends the alarm. The node retries the job by itself,
+              so it needs no mail to recover.
             * **A socket is gone.** The file of the control, group, worker or policy socket was deleted or replaced, and
               the node has been unable to make it again for 5 s. It creates no folder, and takes no path at which
               another program listens. The alarm ends when the node listens there again; it tries every second.

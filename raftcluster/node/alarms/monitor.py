@@ -200,7 +200,7 @@ class AlarmMonitor(Background):
             self._record("alarm-raised", code=alarm.code, subject=alarm.subject, level=alarm.level, text=str(alarm))
 
     def _begin_jobs(self, now: float, sample: NodeSample) -> None:
-        """Begin whatever is due of the work that may wait: commands, saving, notifications, look-ups and dials."""
+        """Begin whatever is due of the work that may wait: commands, saving, notifications, probes, look-ups, dials."""
         tracker = self._tracker
         if self._command and self._announced:
             self._begin("command", partial(self._run_commands, self._command))
@@ -214,6 +214,9 @@ class AlarmMonitor(Background):
         unpublished = [each for each in tracker.ledger.changes.values() if not each.is_published]
         if publisher == self._host.id and unpublished:
             self._begin("publish", partial(self._publish, unpublished))
+
+        for job in self._node_jobs.due_probes():
+            self._begin(f"probe: {job.effect}", job.run_probe)
 
         is_linked_to_all = sample.addresses.keys() <= {*sample.links, *sample.observers}
         is_well = is_linked_to_all and not sample.unresolved and sample.lost_address is None

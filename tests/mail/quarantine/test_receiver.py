@@ -42,7 +42,7 @@ class Receiver:
         self.may_answer = threading.Event()
         self.may_answer.set()
         self._stack = stack
-        self._server = LmtpReceiver(("127.0.0.1", 0), self._hold, folder)
+        self._server = LmtpReceiver(("127.0.0.1", 0), self._hold, lambda: None, folder)
         stack.callback(self._server.close)
         stack.callback(self.may_answer.set)
         self._server.start()

@@ -36,7 +36,7 @@ class Answering:
 
     def __init__(self, write_log: WriteLog) -> None:
         self._write_log = write_log
-        self._logging = Job(Supervision.current().jobs, "verdicts are not logged")
+        self._logging = Job(Supervision.current().jobs, "verdicts are not logged", probe=lambda: write_log([], [], ""))
 
     def answer_list(
         self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
