@@ -15,7 +15,16 @@ from typing import Final, Literal
 from raftcluster.internal.threads import ThreadPool
 from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, look_up, read_configuration
-from raftcluster.mail.postfix import filter_rules, paths, policy_services, probes, refused_clients, relaying, unserved
+from raftcluster.mail.postfix import (
+    filter_rules,
+    outgoing_check,
+    paths,
+    policy_services,
+    probes,
+    refused_clients,
+    relaying,
+    unserved,
+)
 from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
 from raftcluster.mail.postfix.instances import other_instances
 from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
@@ -87,6 +96,7 @@ class _Examiner:
             self._describe_deep_tests()
             self._describe_correspondents(use.policy)
             self._unjudged += refused_clients.remarks(configuration, use.policy)
+            self._unjudged += outgoing_check.remarks(configuration, use.policy)
         if use.files is not None:
             names = sorted({file_use.name for file_use in find_uses(configuration, Path(use.files))})
             self._seen.append(f"Of the files in {use.files}, Postfix names {', '.join(names) or 'none'}.")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService
-from raftcluster.mail.postfix import paths, policy_services, port_clashes, refused_clients, relaying
+from raftcluster.mail.postfix import outgoing_check, paths, policy_services, port_clashes, refused_clients, relaying
 from raftcluster.mail.postfix.policy_services import ASK, MOVE_IN, address
 from raftcluster.mail.postfix.relaying import OWN_NETWORKS
 from raftcluster.mail.postfix.restrictions import (
@@ -47,6 +47,7 @@ def _check_server(
         if last.name == ASK:  # Otherwise a table chooses which mail is greylisted, and that is not judged.
             yield from _check_own_mail(configuration, server, before, last, is_entrance=is_entrance)
     yield from refused_clients.check(configuration, server, policy)
+    yield from outgoing_check.check(configuration, server, policy)
 
     for list_name in (*LISTS, *configuration.classes(server)):
         for restriction in relaying.reachable(restrictions(configuration, server, list_name)):

@@ -86,9 +86,20 @@ def socket_path(configuration: Configuration, asked: str) -> Path:
 
 def is_greylisting(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
     """Return True for a question to the policy server at `policy` that does not merely report outgoing mail."""
-    if restriction.name != ASK or attributes(restriction.argument).get("policy_context") == "outgoing":
-        return False
-    return is_server(configuration, address(restriction.argument), policy)
+    return _asks_server(configuration, restriction, policy) and not _has_outgoing_context(restriction)
+
+
+def is_outgoing_check(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
+    """Return True for a question that reports all mail to the policy server at `policy` as outgoing."""
+    return _asks_server(configuration, restriction, policy) and _has_outgoing_context(restriction)
+
+
+def _asks_server(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
+    return restriction.name == ASK and is_server(configuration, address(restriction.argument), policy)
+
+
+def _has_outgoing_context(question: Restriction) -> bool:
+    return attributes(question.argument).get("policy_context") == "outgoing"
 
 
 def ways_to_greylist(
@@ -119,8 +130,7 @@ def reports_outgoing(configuration: Configuration, service: MasterService, polic
         for restriction in reachable(restrictions(configuration, service, list_name)):
             if restriction.name == LOGINS:
                 has_logins = False  # Clients that have logged in leave the list here.
-            is_asked = restriction.name == ASK and is_server(configuration, address(restriction.argument), policy)
-            if is_asked and (has_logins or not is_greylisting(configuration, restriction, policy)):
+            if _asks_server(configuration, restriction, policy) and (has_logins or _has_outgoing_context(restriction)):
                 return True
     return False
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftcluster.mail.postconf import Configuration, Finding, MasterService
-from raftcluster.mail.postfix import paths, policy_services, relaying
+from raftcluster.mail.postfix import outgoing_check, paths, policy_services, relaying
 from raftcluster.mail.postfix.policy_services import ASK
 from raftcluster.mail.postfix.relaying import LOGINS, OWN_NETWORKS
 from raftcluster.mail.postfix.restrictions import RECIPIENTS, RELAYING, Restriction, restrictions
@@ -26,7 +26,7 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> l
     findings: list[Finding] = []
     for *before, last in policy_services.ways_to_greylist(configuration, server, policy):
         if last.name == ASK:
-            findings += _check_own_relay_list(configuration, server, before)
+            findings += _check_own_relay_list(configuration, server, before, policy)
     return list(_check_former_list(configuration, server, policy)) or findings
 
 
@@ -86,7 +86,7 @@ def _has_clients(configuration: Configuration, server: MasterService, permit: st
 
 
 def _check_own_relay_list(
-    configuration: Configuration, server: MasterService, before: Sequence[Restriction]
+    configuration: Configuration, server: MasterService, before: Sequence[Restriction], policy: str
 ) -> Iterator[Finding]:
     """Yield a finding if a barrier before the question rejects clients that this port's own relay restrictions permit.
 
@@ -112,5 +112,8 @@ def _check_own_relay_list(
     lookups = [permit for permit in earlier_permits if permit not in relaying.CLIENT_PERMITS]
     if lookups:
         problem += f", unless `{'` or `'.join(lookups)}` permits them, too"
-    remedy = f"If it was added for greylisting, take it out together with {ASK}. {RUN_LINES}"
+    if outgoing_check.is_in_use(configuration, policy):
+        remedy = f"Keep {_BARRIER}, which the outgoing check needs. Put `{', '.join(overruled)}` before it."
+    else:
+        remedy = f"If it was added for greylisting, take it out together with {ASK}. {RUN_LINES}"
     yield Finding("warning", "greylisting", barrier.setting, f"{problem}.", remedy)

@@ -51,6 +51,7 @@ _NON_ACCEPT_ACTION: Final = re.compile(
     re.IGNORECASE,
 )
 """These actions surely permit no mail. One that matches neither pattern, such as a restriction class, may do so."""
+_NON_REFUSING_ACTION: Final = re.compile(r"(?:ok|dunno|bcc|filter|hold|info|prepend|redirect|warn)\b", re.IGNORECASE)
 _DOMAIN_PARAMETERS: Final = ("mydestination", "relay_domains", "virtual_mailbox_domains")
 _MAILBOX_PARAMETERS: Final = ("virtual_mailbox_maps", "relay_recipient_maps")
 
@@ -73,11 +74,30 @@ def reachable(items: Sequence[Restriction]) -> Sequence[Restriction]:
     return items
 
 
+def is_barrier(restriction: Restriction) -> bool:
+    """Return True for a restriction that rejects all outgoing mail that reaches it."""
+    return restriction.name in _BARRIERS and not restriction.is_trial
+
+
+def may_refuse_outsiders(restriction: Restriction) -> bool:
+    """Return True for an access table that may do the work of a barrier.
+
+    That is a table with a catch-all entry that may reject, or a table of clients that cannot be read.
+    """
+    if not restriction.table or restriction.is_trial:
+        return False
+    entries = read_entries(restriction.table)
+    if entries is None:
+        return restriction.name == "check_client_access"
+    catch_alls = [entry for entry in entries if entry.matches_all or entry.key.startswith("!")]
+    return any(not _NON_REFUSING_ACTION.match(entry.action) for entry in catch_alls)
+
+
 def relay_permits(configuration: Configuration, items: Sequence[Restriction]) -> list[str] | None:
     """Return the restrictions that may let outgoing mail past this list's barrier, or None if it has no barrier."""
     permits: list[str] = []
     for restriction in reachable(items):
-        if restriction.name in _BARRIERS and not restriction.is_trial:
+        if is_barrier(restriction):
             return permits
         if may_permit(restriction) and not _never_relays(configuration, restriction):
             permits.append(str(restriction))

@@ -18,6 +18,12 @@ LISTED_ASK = f"reject_unlisted_recipient, {ASK}"
 RELAYING = "smtpd_relay_restrictions"
 PARTNERS = "check_client_access inline:{192.0.2.5=OK}"
 RECIPIENTS = "smtpd_recipient_restrictions"
+REPORT = ASK.replace(" }", ", policy_context=outgoing }")
+CORRESPONDENTS = f"""\
+smtpd_relay_before_recipient_restrictions = no
+{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}
+{RELAYING} = permit_auth_destination, {REPORT}, {OWN_CLIENTS}, reject
+"""
 PORT = "127.0.0.1:9780/inet"
 SERVICES = """\
 smtp       inet n - y - - smtpd

@@ -8,17 +8,16 @@ from raftcluster.mail.postconf import read_configuration
 from raftcluster.mail.postfix import paths
 from tests.mail.postfix.site import (
     ASK,
+    CORRESPONDENTS,
     OWN_CLIENTS,
     POLICY,
     PORT,
     POSTSCREEN,
     QUARANTINE,
     RECIPIENTS,
-    RELAYING,
     PostfixDirectory,
 )
 
-REPORT = ASK.replace(" }", ", policy_context=outgoing }")
 GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
 
 
@@ -64,7 +63,7 @@ def test_remarks_leave_the_exit_code_at_0(tmp_path):
 @pytest.mark.parametrize(
     "main",
     [
-        f"{RELAYING} = permit_auth_destination, {REPORT}, {OWN_CLIENTS}, reject",
+        CORRESPONDENTS,
         f"smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = permit_mynetworks, {ASK}",
     ],
 )

@@ -1,0 +1,76 @@
+"""`postfix check` objects if outsiders reach the check that reports outgoing mail, and only then."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.mail.postfix.site import (
+    ASK,
+    CORRESPONDENTS,
+    OWN_CLIENTS,
+    PARTNERS,
+    POLICY,
+    RECIPIENTS,
+    RELAYING,
+    REPORT,
+    PostfixDirectory,
+)
+
+BARRIER = "reject_unauth_destination"
+UNGUARDED = CORRESPONDENTS.replace(BARRIER, "permit_sasl_authenticated")
+SUBMISSION = "submission inet n - n - - smtpd"
+
+
+@pytest.mark.parametrize(
+    ("main", "master", "remedy"),
+    [
+        (UNGUARDED, "", f"Add {BARRIER} to {RECIPIENTS}, after `{OWN_CLIENTS}`, and reload"),
+        (UNGUARDED.replace(", reject", f", {PARTNERS}, reject"), "", f"after `{OWN_CLIENTS}, {PARTNERS}`"),
+        (CORRESPONDENTS.replace("= no", "= yes"), "", "Set smtpd_relay_before_recipient_restrictions to no, and"),
+        (CORRESPONDENTS.replace(BARRIER, f"warn_if_reject {BARRIER}"), "", f"Add {BARRIER}"),
+        (CORRESPONDENTS, f"{SUBMISSION} -o {RECIPIENTS}=", f"to submission/inet/{RECIPIENTS}"),
+        (
+            f"smtpd_sender_restrictions = {REPORT}\n{RECIPIENTS} = {OWN_CLIENTS}, {ASK}",
+            "",
+            f"Move that check to the start of {RELAYING}",
+        ),
+    ],
+)
+def test_an_unguarded_check_gets_a_warning(tmp_path, main, master, remedy):
+    done = PostfixDirectory(tmp_path, main, master).command("check", *POLICY)
+    assert "outsiders reach the check with policy_context=outgoing." in done.stdout
+    assert remedy in " ".join(done.stdout.split())
+    assert done.returncode == 16
+
+
+@pytest.mark.parametrize(
+    ("main", "master", "is_remarked"),
+    [
+        (CORRESPONDENTS, "", False),
+        (f"{UNGUARDED}smtpd_sender_restrictions = {OWN_CLIENTS}, defer_unauth_destination", "", False),
+        (CORRESPONDENTS, f"{SUBMISSION} -o {RECIPIENTS}= -o smtpd_client_restrictions=permit_mynetworks,reject", False),
+        (CORRESPONDENTS, f"127.0.0.1:2525 inet n - n - - smtpd -o {RECIPIENTS}=", False),
+        (UNGUARDED.replace("10023, timeout=5s, default_action=DUNNO, policy", "7777, policy"), "", False),
+        (CORRESPONDENTS, f"10.0.0.1:2525 inet n - n - - smtpd -o {RECIPIENTS}=", True),
+        (f"{UNGUARDED}smtpd_client_restrictions = check_client_access socketmap:unix:maps:clients", "", True),
+        (f"{UNGUARDED}smtpd_client_restrictions = {OWN_CLIENTS}, static:{BARRIER}", "", True),
+    ],
+)
+def test_a_site_that_may_be_correct_gets_no_finding(tmp_path, main, master, is_remarked):
+    done = PostfixDirectory(tmp_path, main, master).command("check", *POLICY)
+    assert ("If outsiders reach" in done.stdout) == is_remarked
+    assert done.returncode == 0, done.stdout
+
+
+def test_a_check_that_incoming_mail_reaches_gets_a_warning(tmp_path):
+    site = PostfixDirectory(tmp_path, CORRESPONDENTS.replace("permit_auth_destination,", ""))
+    assert site.findings(*POLICY) == [("warning", RELAYING)]
+    by_table = CORRESPONDENTS.replace("permit_auth_destination", "check_recipient_access socketmap:unix:maps:domains")
+    assert PostfixDirectory(tmp_path, by_table).findings(*POLICY) == []
+
+
+def test_the_check_never_advises_to_remove_the_guard(tmp_path):
+    master = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}"
+    said = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
+    assert f"Keep {BARRIER}, which the outgoing check needs. Put `{PARTNERS}` before it." in said
+    assert "take it out" not in said
