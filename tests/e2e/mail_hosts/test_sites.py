@@ -12,6 +12,7 @@ from raftcluster.mail.postconf import read_configuration
 from raftcluster.mail.postfix import probes
 from raftcluster.mail.quarantine.handing_back import differences, to_outline
 from tests.e2e.mail_hosts.sites import site as names
+from tests.e2e.mail_hosts.sites import upgrades
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.recipes import RECIPES, Recipe, RecipeTrial, has_no_restrictions, set_lines
 from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, SiteSettings, smtpd
@@ -229,3 +230,14 @@ def test_a_recipe_that_refuses_logins_breaks_the_rules(world):
     trial.callers.sort(key=lambda caller: caller.client != "login")
     with pytest.raises(AssertionError, match=r"rule 1: .*'login'.* gets .*554"):
         trial.run()
+
+
+def test_the_upgrade_steps_keep_outsiders_from_the_outgoing_check(world):
+    recipe = RECIPES["correspondents"].pieces[0].text
+    trial = upgrades.UpgradeTrial(world, upgrades.PLAIN_SITE, lambda trial: set_lines(trial, recipe))
+    trial.take(upgrades.drop_barrier)
+
+    upgrades.drop_barrier_as_0_6_said(trial)
+    assert trial.conduct().outsiders_skip_greylisting
+    assert world.command(world.primary, "check", "--quarantine", "none").returncode == 16
+    trial.take(upgrades.restore_barrier)

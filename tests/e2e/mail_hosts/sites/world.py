@@ -70,7 +70,7 @@ class World:
             login = " LOGIN=ann" if client == "login" else ""
             smtp.docmd(f"XCLIENT ADDR={CLIENTS[client]} NAME=mail.far.example REVERSE_NAME=mail.far.example{login}")
             smtp.ehlo()
-            smtp.mail(f"{sender}@far.example")
+            smtp.mail(sender if "@" in sender else f"{sender}@far.example")
             replies = [smtp.rcpt(each) for each in recipients]
             codes = tuple(GREYLISTED if b"Greylisted" in reply else code for code, reply in replies)
             if text and 250 in codes and GREYLISTED not in codes:

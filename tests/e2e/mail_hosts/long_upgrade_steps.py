@@ -1,0 +1,51 @@
+"""Each upgrade step that changes Postfix meets each recipe of a released manual. This needs the git history."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.e2e.mail_hosts.sites import upgrades
+from tests.e2e.mail_hosts.sites.recipes import PRINTED, RECIPIENTS, RELAYING, set_lines
+from tests.e2e.mail_hosts.sites.site import PARTNER
+from tests.e2e.mail_hosts.sites.world import running_world
+from tests.support.helpers import SEED
+
+RELEASED = upgrades.released_recipes()
+SITES = {"plain": upgrades.PLAIN_SITE, "submission": upgrades.SITE_WITH_SUBMISSION}
+REPORT = PRINTED.replace(" }", ", policy_context=outgoing }")
+
+
+@pytest.fixture(scope="module")
+def world():
+    with running_world() as running:
+        yield running
+
+
+@pytest.mark.parametrize("site", SITES)
+@pytest.mark.parametrize("recipe", RELEASED)
+def test_no_step_harms_a_site_with_a_released_recipe(world, recipe, site):
+    trial = upgrades.UpgradeTrial(world, SITES[site], RELEASED[recipe])
+    assert not any("outsiders" in each for each in trial.before.findings)
+    for step in (*upgrades.STEPS, upgrades.all_steps_in_turn):
+        trial.take(step)
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + 30))
+def test_the_check_objects_exactly_if_outsiders_become_correspondents(world, seed):
+    random = Random(seed)
+    own = "permit_mynetworks, permit_sasl_authenticated"
+    barriers = ["reject_unauth_destination", "defer_unauth_destination", "warn_if_reject reject_unauth_destination"]
+    others = ["", "reject_non_fqdn_sender", f"check_client_access inline:{{{PARTNER}=REJECT}}", "permit"]
+    senders = random.choice(["", "", f"{own}, {random.choice(barriers)}", f"permit, {barriers[0]}"])
+    lines = [
+        f"smtpd_relay_before_recipient_restrictions = {random.choice(['no', 'no', 'yes'])}",
+        f"smtpd_sender_restrictions = {senders or 'permit'}",
+        f"{RECIPIENTS} = {own}, {random.choice(barriers + others[:3])}, {PRINTED}, {random.choice(barriers + others)}",
+        f"{RELAYING} = permit_auth_destination, {REPORT}, {own}, reject",
+    ]
+    print(*lines, sep="\n")
+    site = random.choice(list(SITES.values()))
+    conduct = upgrades.UpgradeTrial(world, site, lambda trial: set_lines(trial, "\n".join(lines))).before
+    assert any("outsiders" in each for each in conduct.findings) == conduct.outsiders_skip_greylisting
