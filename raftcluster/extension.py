@@ -133,11 +133,15 @@ class TickHost(Host, Protocol):
         """Wait until each linked member has finished the entries that it is applying, but only for some seconds.
 
         A commit waits only for a majority. Call this between commands that take long to apply, or else a slower member
-        falls further and further behind. Do not call it on the thread that applies the log.
+        falls further and further behind. Observers are not waited for. Do not call it on the thread that applies the
+        log.
 
         Args:
             deadline: The longest wait in seconds. The call then returns without an error.
         """
+
+    def wait_for_lines(self, deadline: float) -> None:
+        """Do as `wait_for_peers` does, but skip members that have gone silent. The library paces uploads with this."""
 
 
 class MemberLinks(Protocol):

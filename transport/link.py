@@ -70,6 +70,7 @@ class Link:
         """The number of bytes that `send` has accepted and the kernel has not taken yet."""
         self._encrypted = memoryview(b"")
         self._pinged_at = 0.0
+        self._asked_at = 0.0  # When the first ping after `heard` was sent, if there has been one.
         self._begun: float | None = None
         """The time at which the first part of an unfinished frame arrived, or None if there is no such frame."""
         self._round_trip: float | None = None
@@ -161,9 +162,16 @@ class Link:
             self._ping(since)
         return self.confirmed >= since
 
+    def silence(self, now: float) -> float:
+        """Return the seconds for which nothing at all has arrived although the peer was pinged."""
+        return now - self._asked_at if self._asked_at > self.heard else 0.0
+
     def _ping(self, now: float) -> None:
         self._pinged_at = now
-        self.send(frames.encode([PING, time.monotonic()]))
+        stamp = time.monotonic()
+        if self._asked_at <= self.heard:
+            self._asked_at = stamp
+        self.send(frames.encode([PING, stamp]))
 
     def _measure(self) -> None:
         if (kernel := sockets.round_trips(self._socket)) is not None:

@@ -197,8 +197,8 @@ class Links(Protocol):
         Raises `Excluded` once a member has refused this node, which has no link, as a copy of a running one.
         """
 
-    def probe(self, since: float) -> list[str]:
-        """Ping the linked peers, and return those that have not answered yet.
+    def probe(self, since: float) -> dict[str, float]:
+        """Ping the linked peers. Return those that have not answered yet, each with its `Link.silence` in seconds.
 
         `since` is a past time of `time.monotonic`. Any ping that was sent since then counts, so a repeated call sends
         no further one.

@@ -18,7 +18,7 @@ from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
 from raftcluster.internal.request_ids import outside_once
-from raftcluster.internal.upload_pace import PEERS_SECONDS, UploadPace
+from raftcluster.internal.upload_pace import LAN_SECONDS, PEERS_SECONDS, UploadPace
 from raftcluster.machine import ReadTables
 
 ROOM: Final = core_limits.OPERATION_BYTES - 4 * core_limits.KIB
@@ -27,8 +27,6 @@ UPLOAD_STALL_SECONDS: Final = 10.0
 """An upload without a deadline fails when it has not advanced for this long."""
 HURRY_SECONDS: Final = 30.0
 """With less time until its caller's deadline, an upload goes as fast as it can."""
-LAN_SECONDS: Final = 0.002
-"""Members with a shorter round trip share a local network, which carries a whole part in a moment."""
 FEATURE_SECONDS: Final = 3.0
 """An upload waits this long for the members to enable pieces. Otherwise it sends whole parts."""
 _REUSE_SECONDS: Final = 2.0
@@ -39,9 +37,9 @@ class Peers(NamedTuple):
     """What an upload needs of the other members. The defaults suit a node that has none."""
 
     distance: Callable[[], float] = lambda: 0.0
-    """Returns the round trip to the farthest linked member, in seconds."""
+    """Returns the round trip to the farthest linked member that is not an observer, in seconds."""
     wait: Callable[[float], None] = lambda deadline: None
-    """See `TickHost.wait_for_peers`."""
+    """See `TickHost.wait_for_lines`."""
     enable_feature: Callable[[str, float], None] = lambda name, deadline: None
     """See `Members.enable_feature`."""
 

@@ -104,6 +104,7 @@ class GreylistExtension(Extension, Rewindable):
             call_soon=host.call_soon,
             has_cluster_time=host.has_cluster_time,
             wait_for_peers=host.wait_for_peers,
+            wait_for_lines=host.wait_for_lines,
         )
         self._parts.callback(self.greylist.close)
         self._first_settings = FirstSettings(self.greylist, context.node.facts)

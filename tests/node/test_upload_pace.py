@@ -1,0 +1,158 @@
+"""Which members bulk work waits for, with real nodes. tests/config/test_uploads.py has the sizes of its steps."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from raftcluster import Node
+from raftcluster.config import uploads
+from raftcluster.config.machine import PIECES_FEATURE
+from raftcluster.internal import limits
+from raftcluster.mail.greylist.lists import api as lists_api
+from raftcluster.membership import roles
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+FOREVER = 3600.0
+
+
+@pytest.fixture(scope="module")
+def cluster(real_nodes: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Three voters and an observer, which is node 3."""
+    with Cluster(tmp_path_factory.mktemp("pace"), 4) as cluster:
+        cluster[0].members.enable_feature(roles.FEATURE)
+        cluster[0].members.set_role(cluster[3].name, "observer", deadline=SECONDS)
+        eventually(cluster.settled, SECONDS)
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def endless_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a wait for a frozen member last until it thaws, so that the tests need not measure time."""
+    monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", FOREVER)
+    monkeypatch.setattr(uploads, "PEERS_SECONDS", FOREVER)
+    monkeypatch.setattr(lists_api, "PEERS_SECONDS", FOREVER)
+    monkeypatch.setitem(lists_api.GreylistLists.put_part.__kwdefaults__, "deadline", FOREVER)
+
+
+@contextmanager
+def frozen(node: Node) -> Iterator[None]:
+    """Stop the node's tick thread. Fails if the block ends only after the node has thawed by itself."""
+    is_frozen, is_over, has_timed_out = threading.Event(), threading.Event(), threading.Event()
+
+    def freeze() -> None:
+        is_frozen.set()
+        if not is_over.wait(SECONDS / 2):
+            has_timed_out.set()
+
+    node._runtime.post(freeze)
+    assert is_frozen.wait(SECONDS)
+    try:
+        yield
+    finally:
+        is_over.set()
+    assert not has_timed_out.is_set(), f"the call has waited for {node.name}"
+
+
+def move_away(monkeypatch: pytest.MonkeyPatch, node: Node, *far: Node) -> None:
+    """Let `node` measure 30 ms to the `far` members."""
+    links = node.mesh.links
+    ids = {each.id for each in far}
+
+    def measured():
+        return {
+            peer: replace(link, distance=0.03, line_round_trip=0.03) if peer in ids else link
+            for peer, link in links().items()
+        }
+
+    monkeypatch.setattr(node.mesh, "links", measured)
+
+
+def leader_and_follower(cluster: Cluster) -> tuple[Node, Node]:
+    leader = cluster.leader()
+    return cluster[leader], cluster[(leader + 1) % 3]
+
+
+def upload(node: Node) -> None:
+    value = os.urandom(200_000)
+    node.config.set("table", value)
+    assert node.config.get("table") == value
+
+
+def load_list(node: Node, folder: Path) -> None:
+    path = folder / "clients.txt"
+    path.write_text("".join(f"{os.urandom(6).hex()}.example\n" for _ in range(1000)))
+    node.greylist.lists.load(path, about="client", sync=True)
+    assert [file["entries"] for file in node.greylist.lists.files()] == [1000]
+
+
+def note_requests(monkeypatch: pytest.MonkeyPatch, node: Node) -> list[str]:
+    """Return a list that receives the features that `node` requests from now on."""
+    requested: list[str] = []
+    enable_feature = node.members.enable_feature
+
+    def request(name: str, **options: float) -> None:
+        requested.append(name)
+        enable_feature(name, **options)
+
+    monkeypatch.setattr(node.members, "enable_feature", request)
+    return requested
+
+
+def test_nothing_waits_for_a_distant_observer(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    leader, _ = leader_and_follower(cluster)
+    load_list(leader, tmp_path)  # The first import enables a feature, which all members must confirm.
+    move_away(monkeypatch, leader, cluster[3])
+    requested = note_requests(monkeypatch, leader)
+    with frozen(cluster[3]):
+        upload(leader)
+        load_list(leader, tmp_path)
+        leader._runtime.wait_for_peers(FOREVER)
+    assert PIECES_FEATURE not in requested
+
+
+def test_an_upload_at_a_distant_observer_travels_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    observer = cluster[3]
+    move_away(monkeypatch, observer, cluster[0], cluster[1], cluster[2])
+    requested = note_requests(monkeypatch, observer)
+    upload(observer)
+    assert requested == [PIECES_FEATURE]
+
+
+@pytest.mark.parametrize("is_distant", [False, True])
+def test_uploads_and_imports_go_on_without_a_frozen_follower(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_distant: bool
+) -> None:
+    leader, follower = leader_and_follower(cluster)
+    load_list(leader, tmp_path)
+    if is_distant:
+        leader.members.enable_feature(PIECES_FEATURE)
+        move_away(monkeypatch, leader, follower)
+    with frozen(follower):
+        upload(leader)
+        load_list(leader, tmp_path)
+
+
+def test_a_voter_that_is_heard_is_waited_for(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The pings to the follower are held up, as on a full line, while its acknowledgements keep arriving."""
+    leader, follower = leader_and_follower(cluster)
+    move_away(monkeypatch, leader, follower)
+    link = leader.mesh._links[follower.id]
+    probes: list[float] = []
+    with ThreadPoolExecutor(1) as pool, monkeypatch.context() as full_line:
+        full_line.setattr(link, "probe", lambda since: probes.append(since))
+        waiting = pool.submit(leader._runtime.wait_for_lines, FOREVER)
+        eventually(lambda: len(probes) > 20 or waiting.done(), SECONDS)
+        assert not waiting.done()
