@@ -6,6 +6,10 @@ give no vote while they hear a leader. So a node that was cut off, or removed, d
 A leader whose majority has been answering late does not count as heard. All followers notice such a leader by the same
 append, and ask for pre-votes at once. So that they do not split the vote, only the one with the longest log goes on,
 and among equals the one with the greatest id.
+
+At a distance a follower waits long for a silent leader, because packets may have been lost. That wait ends early once
+the leader's links to a majority of the voters have closed, as they do when its process dies. One closed link proves
+nothing, because it may return.
 """
 
 from __future__ import annotations
@@ -22,7 +26,8 @@ NEVER = float("-inf")
 PROBE = 0
 """A pre-vote with this round number is a *probe*, which leads to no election.
 
-A voter that grants a probe shows that it hears the sender, but no leader.
+A voter that grants a probe shows that it hears the sender, but no leader. A probe is sent in two cases: in reply to a
+pre-vote by a voter that still hears the leader, and unasked by a distant follower whose link to the leader has closed.
 """
 
 
@@ -77,6 +82,8 @@ class Election:
         """This is the last term in which this node gave up its round in favour of another voter's."""
         self._withdrawn_at = NEVER
         """This is the time at which this node last gave up its round."""
+        # When each voter, including this node, was last known to have lost its link to the leader.
+        self._link_lost_at: dict[str, float] = {}
 
     def on_append(self, *, is_late: bool) -> None:
         """Note an append of the current leader. `is_late` says that the leader's majority answers late."""
@@ -85,6 +92,25 @@ class Election:
             self._late_since = None
         elif not self._late_since:
             self._late_since = self.leader_heard_at
+
+    def on_link_down(self, peer: str) -> None:
+        """Tell the other voters if `peer` is the leader, and the distance has lengthened the wait for it."""
+        engine = self._engine
+        shortest_wait, _ = engine.timeouts.election
+        if peer == engine.leader and shortest_wait > self._sticky_seconds and engine.me in engine.journal.voters():
+            self._link_lost_at[engine.me] = self._now()
+            for voter in sorted(engine.others & self._linked):
+                self._ask(voter, PROBE)
+
+    def is_leader_gone(self) -> bool:
+        """Return True if a majority, including this node, has lost its links to the leader and would now vote."""
+        engine = self._engine
+        if not self._link_lost_at or engine.leader is None or engine.leader in self._linked or self._is_leader_heard():
+            return False
+        # The report of a voter that is nearer to the leader may overtake the leader's last append.
+        since = self.leader_heard_at - self._sticky_seconds
+        lost = {voter for voter, lost_at in self._link_lost_at.items() if lost_at >= since}
+        return engine.me in lost and self._is_majority(lost & engine.others)
 
     @property
     def is_leader_slow(self) -> bool:
@@ -129,7 +155,7 @@ class Election:
         if self._now() - self._withdrawn_at >= limits.HEARTBEAT_SECONDS:
             for peer in sorted(self._engine.others & self._linked):
                 self._ask(peer, self._round)
-        return self._has_majority()
+        return self._is_majority(self._grants)
 
     def _ask(self, peer: str, round_number: int) -> None:
         _, last_index, last_term = self._engine.journal.last
@@ -142,8 +168,9 @@ class Election:
         }
         self._send(peer, request)
 
-    def _has_majority(self) -> bool:
-        votes = len(self._grants) + 1
+    def _is_majority(self, others: set[str]) -> bool:
+        """Return True if these voters and this node are a majority."""
+        votes = len(others) + 1
         voters = len(self._engine.others) + 1
         return 2 * votes > voters
 
@@ -156,6 +183,8 @@ class Election:
         if engine.is_campaign_due and self._has_tie_break:
             return
         is_probe = message["round"] == PROBE
+        if is_probe and engine.leader is not None and peer in engine.others:
+            self._link_lost_at[peer] = self._now()  # The probe is unasked: a node in a pre-vote knows no leader.
         if self._is_refusing_votes():
             # This node hears a leader that the peer seems to miss. A probe finds out whether the peer hears this node.
             if not is_probe and peer in engine.others and not engine.is_leader:
@@ -193,5 +222,5 @@ class Election:
             self._last_probe_at = now
         elif message["round"] == self._round and not self._is_leader_heard():
             self._grants.add(peer)
-            if self._has_majority():
+            if self._is_majority(self._grants):
                 engine.campaign()

@@ -196,6 +196,10 @@ class Guard:
         """Return True if the leader's majority has long been answering late."""
         return self.election.is_leader_slow
 
+    def is_leader_gone(self) -> bool:
+        """Return True if the leader's links to a majority have closed, so that the time-out need not be waited out."""
+        return self.election.is_leader_gone()
+
     def start_pre_vote(self) -> bool:
         """Ask the linked voters for pre-votes. Returns True if this node needs none."""
         return self.election.start_pre_vote()

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.internal import limits
 from tests.chaos.failover import TARGET_SECONDS
 from tests.chaos.network import Line
 from tests.e2e.providers import Providers, all_apart, median_seconds, one_far, unchecked
@@ -76,6 +77,16 @@ def test_a_near_host_takes_over_promptly_beside_a_far_one(providers: Providers) 
     print("pauses at the near host:", *(f"{pause:.2f}" for pause in pauses))
     # The far host is now part of each majority: for the pre-vote, the vote, the term's first entry and the check.
     assert statistics.median(pauses) <= TARGET_SECONDS + 4 * FAR_SECONDS
+
+
+def test_far_hosts_do_not_wait_for_a_leader_whose_process_was_killed(providers: Providers) -> None:
+    providers.form()
+    providers.move(all_apart(FAR_SECONDS))
+    failovers = [providers.fail_over(is_host_lost=False) for _ in range(3)]
+    pauses = [max(each.pauses.values()) for each in failovers]
+    print("pauses:", *(f"{pause:.2f}" for pause in pauses), "unchecked:", *(each.unchecked for each in failovers))
+    # Half a round trip for the close; one each for the pre-vote, the vote and the term's first entry; two for a check.
+    assert statistics.median(pauses) <= limits.ELECTION_MAX_SECONDS + 5.5 * FAR_SECONDS
 
 
 @pytest.mark.parametrize("upgraded", [(1,), (2, 3)], ids=["this version leads", "the release leads"])

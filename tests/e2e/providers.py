@@ -170,14 +170,15 @@ class Providers:
             eventually(lambda: len(checks) >= count, READY_SECONDS + count / per_second, "the checks are answered")
         return checks
 
-    def fail_over(self) -> Failover:
-        """Let the leading mx1 vanish without closing its connections. Afterwards it returns, and leads again."""
+    def fail_over(self, *, is_host_lost: bool = True) -> Failover:
+        """Kill the leading mx1. Afterwards it returns, and leads again. A lost host does not close its connections."""
         others = set(self.nodes) - {1}
         with self.new_senders(others, FAILOVER_CHECKS_PER_SECOND) as checks:
             eventually(lambda: len(checks) >= 2 * FAILOVER_CHECKS_PER_SECOND, what="mail flows")
             status = self.client(1).status()
             assert status["leader"] == status["id"], "mx1 has lost the leadership too early"
-            self.network.plug(1, "down")
+            if is_host_lost:
+                self.network.plug(1, "down")
             lost_at = time.monotonic()
             self.nodes[1].kill()
 

@@ -170,6 +170,45 @@ def test_near_hosts_beside_a_far_one_fail_over_as_with_the_time_outs_of_a_lan(di
     assert derived < 1.1 * constant
 
 
+@pytest.mark.parametrize("voters", [3, 5])
+@pytest.mark.parametrize("seed", range(3))
+def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(voters, seed):
+    run = DistantRun(*[FAR / 2] * voters, seed=seed)
+    run.load(["n1", "n2"], rate=10, seconds=1)
+    term = run.processes["n1"].replica.engine.term
+    run.processes["n1"].crash()
+    for follower in sorted(run.processes.keys() - {"n1"}):
+        run.world.after(FAR / 2, partial(run.network.drop, follower, "n1"))
+    # The close, a LAN's time-out, and a round trip each for the pre-vote, the vote and the term's first entry.
+    run.wait(FAR / 2 + limits.ELECTION_MAX_SECONDS + 3 * FAR, run.leader)
+    assert run.leader()
+    assert run.processes[run.leader()].replica.engine.term == term + 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["one breaks", "all are replaced"])
+def test_links_that_return_start_no_election(is_replaced, seed):
+    run = DistantRun(FAR / 2, FAR / 2, FAR / 2, seed=seed)
+    network = run.network
+    term = run.processes["n1"].replica.engine.term
+    rounds = []
+    for name in ("n2", "n3"):
+        run.processes[name].replica.guard.start_pre_vote = partial(rounds.append, name)
+    for follower in ("n2", "n3") * 2:
+        if is_replaced:
+            network._connect("n1", "n2")
+            network._connect("n3", "n1")
+        else:
+            network.block("n1", follower)
+            network.drop(follower, "n1")
+            run.wait(2 * FAR)
+            network._blocked.clear()
+            network._connect("n1", follower)
+        run.wait(3)
+    assert rounds == []
+    assert (run.leader(), run.processes["n1"].replica.engine.term) == ("n1", term)
+
+
 @pytest.mark.parametrize(("distances", "near"), [((0, 0, 0.04), "n2"), ((0, 0.04, 0), "n3")])
 def test_a_leader_that_stops_hands_over_to_the_near_voter(distances, near):
     run = DistantRun(*distances)
