@@ -121,7 +121,7 @@ class UpgradeTrial:
 def restore_barrier(trial: UpgradeTrial) -> None:
     if any("outsiders reach the check with policy_context=outgoing" in each for each in trial.findings()):
         text = trial.written(RECIPIENTS)
-        set_lines(trial, f"{RECIPIENTS} = {text.replace(PRINTED, f'{BARRIER}, {PRINTED}')}")
+        set_lines(trial, f"{RECIPIENTS} = {text.replace('check_policy_service', f'{BARRIER}, check_policy_service')}")
 
 
 def drop_barrier_as_0_6_said(trial: UpgradeTrial) -> None:
