@@ -39,8 +39,10 @@ from raftcluster.config.rules import (
     KINDS,
     NODES,
     BlobMissing,
+    KeyFilter,
     RevisionMismatch,
     ValueTooLarge,
+    any_key,
     canonical,
     check_key,
     check_note,
@@ -104,9 +106,13 @@ class Config:
         self._members = members
         self._peers = peers or Peers()
         self._rows = local
-        self._typed = TypedSettings(partial(register_schema, host), partial(read_values, host))
+        # The calls of workers use these three, too.
+        self._register_schema = partial(register_schema, host)
+        self._read_values = partial(read_values, host)
+        self._read_changed = partial(read_changed, host)
+        self._typed = TypedSettings(self._register_schema, self._read_values)
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
-        self._reconciler = ConfigReconciler(host.name, partial(read_changed, host), partial(report, host), confirm)
+        self._reconciler = ConfigReconciler(host.name, self._read_changed, partial(report, host), confirm)
         self.worker_problems = WorkerProblems(self._on_worker_progress)  # The call `config.problem` fills this.
         self._is_repetition = partial(is_repetition, host)  # The shared files and the sockets ask this, too.
         self.local = LocalConfig(local)
@@ -221,9 +227,7 @@ class Config:
                 check_schemas(self._host, wanted, self._typed.has_type)
                 left = max(end - time.monotonic(), 0.001)
                 check_required(self._host, wanted, self._typed.has_type, self._is_member, left)
-                self._typed.check(
-                    wanted, partial(read_values, self._host), partial(self._read_overrides, end), self._is_member
-                )
+                self._typed.check(wanted, self._read_values, partial(self._read_overrides, end), self._is_member)
                 upload_began = time.monotonic()
                 sent = upload.replace_large(wanted, packed, len(codec.pack(compared)))
                 if deadline is None:
@@ -475,16 +479,7 @@ class Config:
             Forgotten: One of the former versions is no longer kept.
         """
         found = self.diff(revision, None, prefix)
-        if not prefix:
-            found = [each for each in found if not each.key.startswith(history.ACCESS_LINKS)]
-        conditions, changes = history.reversal(found)
-        # Even an empty change is sent. It may repeat one under `once`, and only the log knows that one's result.
-        try:
-            return self.transact(conditions, changes, reason=reason, author=author, deadline=deadline)
-        except Rejected as error:
-            if error.message == malformed().message:
-                return 0
-            raise
+        return roll_back(found, prefix, self.transact, reason=reason, author=author, deadline=deadline)
 
     arollback = twin(rollback)
 
@@ -594,7 +589,10 @@ class Config:
 
         The watch begins when `async with` is entered, or else at the first step.
         """
-        return self._followers.add(AsyncIteration(self._cursor(prefix, since)))
+        return self._awatch(prefix, since, any_key)
+
+    def _awatch(self, prefix: str, since: int | None, is_visible: KeyFilter) -> AsyncIteration[ConfigVersion]:
+        return self._followers.add(AsyncIteration(self._cursor(prefix, since, is_visible)))
 
     def close(self) -> None:
         """End all watches and all calls of `apply`, and close the storage of `local`.
@@ -612,7 +610,7 @@ class Config:
     def _on_worker_progress(self) -> None:
         self._reconciler.report_for_workers(lambda: self.worker_problems.progress(time.monotonic()))
 
-    def _cursor(self, prefix: str, since: int | None) -> StreamCursor[ConfigVersion]:
+    def _cursor(self, prefix: str, since: int | None, is_visible: KeyFilter = any_key) -> StreamCursor[ConfigVersion]:
         check_prefix(prefix)
         if since is not None:
             check_revision(since)
@@ -635,9 +633,23 @@ class Config:
                     subject="watch",
                     remedy="read the values and watch from their revision",
                 )
-            return page
+            return page._replace(changes=[each for each in page.changes if is_visible(each.key)])
 
         return StreamCursor(self._host, NAME, begin, confirm, read)
+
+
+def roll_back(found: Sequence[Difference], prefix: str, transact: Callable[..., int], **options: Any) -> int:
+    """Take back the differences that were found below `prefix`: see `Config.rollback`."""
+    if not prefix:
+        found = [each for each in found if not each.key.startswith(history.ACCESS_LINKS)]
+    conditions, changes = history.reversal(found)
+    # Even an empty change is sent. It may repeat one under `once`, and only the log knows that one's result.
+    try:
+        return transact(conditions, changes, **options)
+    except Rejected as error:
+        if error.message == malformed().message:
+            return 0
+        raise
 
 
 def default_deadline(size: int) -> float:

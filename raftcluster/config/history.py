@@ -10,7 +10,7 @@ from raftcluster.codec import Value
 from raftcluster.config import limits
 from raftcluster.config.change_chain import Proof, ProofPosition, prove, read_proof
 from raftcluster.config.machine import NAME, ChangePage, ConfigVersion, read_at, read_log, read_revision
-from raftcluster.config.rules import check_prefix, check_revision
+from raftcluster.config.rules import KeyFilter, any_key, check_prefix, check_revision
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Host
 
@@ -29,7 +29,9 @@ class Difference(NamedTuple):
     after: ConfigVersion | None
 
 
-def list_changes(host: Host, prefix: str, limit: int, before: int | None = None) -> list[ConfigVersion]:
+def list_changes(
+    host: Host, prefix: str, limit: int, before: int | None = None, is_visible: KeyFilter = any_key
+) -> list[ConfigVersion]:
     """See `Config.log`."""
 
     def read(before: int, limit: int) -> ChangePage:
@@ -43,7 +45,7 @@ def list_changes(host: Host, prefix: str, limit: int, before: int | None = None)
     found: list[ConfigVersion] = []
     while reached > 1 and len(found) < limit:
         page = read(reached, limit - len(found))
-        found += page.changes
+        found += [each for each in page.changes if is_visible(each.key)]
         reached = page.reached
     return found
 

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config.machine import NAME, read_effective, read_entry, read_revision
+from raftcluster.config.rules import KeyFilter, any_key
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
@@ -54,11 +55,11 @@ class PrefixValues(NamedTuple):
 ReadChanged = Callable[[str, Versions | None], PrefixValues]
 
 
-def read_changed(host: Host, prefix: str, known: Versions | None) -> PrefixValues:
+def read_changed(host: Host, prefix: str, known: Versions | None, is_visible: KeyFilter = any_key) -> PrefixValues:
     """Return the values below `prefix` that apply on this node, unless their versions are the `known` ones."""
 
     def read(tables: ReadTables, now: int) -> PrefixValues:
-        effective = read_effective(tables, prefix, host.name)
+        effective = {key: at for key, at in read_effective(tables, prefix, host.name).items() if is_visible(key)}
         versions = dict(effective.values())
         entries = {} if versions == known else {key: read_entry(tables, at) for key, (at, _) in effective.items()}
         values = {key: entry.value for key, entry in entries.items() if entry}

@@ -1,4 +1,7 @@
-"""The configuration in another process: its calls for workers and administrators."""
+"""The configuration in another process: its calls for workers and administrators.
+
+A `config.*` call uses only `config` of its owner, in whose place a restricted client gets a `RestrictedConfig`.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,8 @@ from raftcluster.codec import Value, pack
 from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.limits import CONFIG_INLINE_BYTES
 from raftcluster.config.local_keys import LocalConfig
-from raftcluster.config.reconciler import Versions, read_changed
-from raftcluster.config.registration import register_schema
+from raftcluster.config.reconciler import Versions
 from raftcluster.config.rules import KINDS, InvalidValue, check_prefix, check_revision, override
-from raftcluster.config.typed_settings import read_values
-from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.request_ids import check_request_id
 from raftcluster.internal.waiting.aio import twin
 
@@ -37,8 +37,16 @@ CALLS: Final = CallTable(KINDS)
 def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
     """Send [versions, revision], then each [key, value]. Together they may be larger than a frame."""
     check_prefix(prefix)
-    versions, values, revision = read_changed(node, prefix, known)
+    versions, values, revision = node.config._read_changed(prefix, known)  # noqa: SLF001
     return Items([(versions, revision), *values.items()])
+
+
+def _register_schema(node: Any, /, prefix: str, document: Value, version: int, deadline: float) -> Value:
+    return node.config._register_schema(prefix, document, version, deadline)  # noqa: SLF001
+
+
+def _read_values(owner: Any, /, prefix: str, node: str | None, consistency: Value) -> Value:
+    return owner.config._read_values(prefix, node, consistency)  # noqa: SLF001
 
 
 def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None) -> None:
@@ -60,30 +68,17 @@ def _has_result(node: Any, *, ident: bytes) -> bool:
 CALLS.add(Call("has_result", api=_has_result, run=_has_result, is_brief=True, right="change"))
 
 # These serve the methods of `worker.WorkerConfig`.
-CALLS.add(Call("config.schema", api=Config.register, run=register_schema))
-CALLS.add(Call("config.values", api=Config.load, run=read_values))
+CALLS.add(Call("config.schema", api=Config.register, run=_register_schema))
+CALLS.add(Call("config.values", api=Config.load, run=_read_values))
 CHANGED: Final = CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
 CALLS.add(Call("config.problem", api=_problem, run=_problem, is_brief=True))
-
-
-_OWNERS_KEYS: Final = ("local/raftcluster/", "local/maillog/")
-"""The node's own settings name files and receivers, so only its user and root may change them."""
-
-
-def _own_keys_only(arguments: dict[str, Value], _: object) -> dict[str, Value]:
-    key = arguments.get("key")
-    if isinstance(key, str) and key.startswith(_OWNERS_KEYS):
-        raise MissingPrivilege(
-            f"only root and the node's user may change {key}", subject=key, remedy="run it with sudo"
-        )
-    return arguments
 
 
 class RemoteLocal(ApiPart):
     """`Config.local` in another process: the node's own keys."""
 
-    set, aset = CALLS.call("config.local.set", LocalConfig.set, restrict=_own_keys_only)
-    delete, adelete = CALLS.call("config.local.delete", LocalConfig.delete, restrict=_own_keys_only)
+    set, aset = CALLS.call("config.local.set", LocalConfig.set)
+    delete, adelete = CALLS.call("config.local.delete", LocalConfig.delete)
     get, aget = CALLS.call("config.local.get", LocalConfig.get, has_default=True, is_brief=True, right="change")
     keys, akeys = CALLS.call("config.local.keys", LocalConfig.keys, is_brief=True, right="change")
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Callable
 from typing import Final
 
 from raftcluster import codec
@@ -27,6 +28,9 @@ LOCAL: Final = "local"
 """The first segment of keys that belong to one node."""
 NODES: Final = "nodes"
 """The first segment of overrides: `nodes/NAME/KEY` overrides `KEY` on the node NAME."""
+
+KeyFilter = Callable[[str], bool]
+"""Returns True for the keys that a read is to include."""
 
 _KEY: Final = re.compile(r"[a-z0-9_.-]+(?:/[a-z0-9_.-]+)*", re.ASCII)
 _PREFIX: Final = re.compile(r"[a-z0-9_./-]*", re.ASCII)
@@ -126,6 +130,11 @@ def check_revision(revision: Value) -> None:
     """Raise `Rejected` unless `revision` is a whole number, not below 0."""
     if type(revision) is not int or not 0 <= revision < 2**63:
         raise Rejected(f"{revision!a:.40} is no revision", subject="revision", remedy="a whole number from 0 on")
+
+
+def any_key(key: str) -> bool:
+    """Return True. As a `KeyFilter`, it includes all keys."""
+    return True
 
 
 def is_local(key: str) -> bool:

@@ -8,6 +8,8 @@ use up the owner's connections. Each `Call` names the right that it needs:
     no right  all that would lead to the owner's rights: the keys below `local/`, which name files of the host;
               invitations, certificates and backups; the removal of members and of the cluster; and the bodies of
               held mail
+
+The keys in which the product stores its own data need the right of their dedicated calls: see `key_rights`.
 """
 
 from __future__ import annotations

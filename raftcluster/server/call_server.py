@@ -26,7 +26,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -75,6 +75,7 @@ from raftcluster.server import access, admin, api, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
 from raftcluster.server.config_cache import CacheKey, ConfigCache
+from raftcluster.server.key_rights import KeyRights, RestrictedConfig, RestrictedOwner
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
@@ -267,7 +268,7 @@ class CallServer:
                 self._counts[shortcut.counter] += 1
                 self._take_shortcut(connection, message, shortcut, offered.owner)
                 return
-            key = self._cache.key(message)
+            key = self._cache.key(message, is_trusted=self._is_trusted(connection))
             if key is not None and (packed := self._cache.get(key)) is not None:
                 self._counts["calls"] += 1
                 connection.send_result(message.number, packed)
@@ -316,8 +317,12 @@ class CallServer:
             raise self._unknown(message)
         method = call.method(offered.owner)
         signature = self._signatures.get(call.name) or self._signatures.setdefault(call.name, inspect.signature(method))
-        if call.restrict is not None and not self._is_trusted(connection):
-            arguments = call.restrict(arguments, partial(self._recorded_author, connection))
+        owner = offered.owner
+        if not self._is_trusted(connection):
+            if call.restrict is not None:
+                arguments = call.restrict(arguments, partial(self._recorded_author, connection))
+            if owner is self._node and call.name.startswith("config."):
+                owner = self._restricted_owner
         if "author" in signature.parameters:
             arguments = {**arguments, "author": self._recorded_author(connection, arguments.get("author"))}
         try:
@@ -326,11 +331,18 @@ class CallServer:
                 self._valid_names[call.name] = frozenset(arguments)
         except TypeError as error:
             raise Rejected(f"{call.name}: {error}", subject=call.name, remedy="use a client of this version") from error
-        return (
-            partial(method, **arguments)
-            if call.run_in_loop is None
-            else partial(call.run_in_loop, offered.owner, **arguments)
-        )
+        if call.run_in_loop is not None:
+            return partial(call.run_in_loop, owner, **arguments)
+        return partial(method if owner is offered.owner else call.method(owner), **arguments)
+
+    @cached_property
+    def _restricted_owner(self) -> RestrictedOwner:
+        rights = KeyRights(self._may_call, has_mail=self._node.has_mail)
+        return RestrictedOwner(RestrictedConfig(self._node.config, rights))
+
+    def _may_call(self, name: str) -> bool:
+        """Return True if the clients of this socket may make the call."""
+        return name in self._calls
 
     def _is_trusted(self, connection: ClientConnection) -> bool:
         """Return True for root and for the node's own user, who could change the node's files anyway."""
@@ -670,12 +682,15 @@ class GroupServer(ControlServer):
     def _is_trusted(self, connection: ClientConnection) -> bool:
         return False
 
+    def _may_call(self, name: str) -> bool:
+        return name in self._calls and self._calls[name].call.is_open_to(self._right)
+
     def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
         return self.author(connection)
 
     def _find(self, message: CallRequest) -> OfferedCall:
         offered = super()._find(message)
-        if not offered.call.is_open_to(self._right):
+        if not self._may_call(message.method):
             text = f"the {self._right} group may not call {message.method}"
             raise MissingPrivilege(text, subject=message.method, remedy="run it with sudo")
         return offered

@@ -32,6 +32,8 @@ class CacheKey(NamedTuple):
     method: str
     arguments: bytes
     changes: int
+    is_trusted: bool
+    """False for a client with restricted rights, which must not get the answers of the others."""
 
 
 class ConfigCache:
@@ -43,7 +45,7 @@ class ConfigCache:
         self._answers: dict[CacheKey, bytes] = {}
         self._bytes = 0
 
-    def key(self, message: CallRequest) -> CacheKey | None:
+    def key(self, message: CallRequest, *, is_trusted: bool) -> CacheKey | None:
         """Return the key of a call whose answer may be kept, or None. Raises the error of a node that has stopped."""
         arguments = message.arguments
         if message.method not in READS or self._change_count is None or type(arguments) is not dict:
@@ -55,7 +57,7 @@ class ConfigCache:
             packed = pack(arguments)
         except ValueError:  # They have surrogates, or are nested too deeply.
             return None
-        return CacheKey(message.method, packed, self._change_count(NAME))
+        return CacheKey(message.method, packed, self._change_count(NAME), is_trusted)
 
     def get(self, key: CacheKey) -> bytes | None:
         """Return the packed answer, or None if it is not known."""

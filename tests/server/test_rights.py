@@ -82,17 +82,6 @@ def test_each_socket_admits_the_calls_of_its_group_and_no_others(cluster, client
     assert found == expected
 
 
-@pytest.mark.parametrize("key", ["local/raftcluster/backup-schedule", "local/maillog/export"])
-def test_the_workers_group_changes_no_setting_of_the_node(clients, key):
-    local = clients["workers"].config.local
-    with pytest.raises(MissingPrivilege):
-        local.set(key, "udp://127.0.0.1:5514")
-    with pytest.raises(MissingPrivilege):
-        local.delete(key)
-    local.set("local/gateway/spool", "/srv")
-    assert local.get("local/gateway/spool") == "/srv"
-
-
 @pytest.mark.parametrize(
     ("group", "author"), [("workers", f"root (uid {OTHER_USER})"), ("change", f"uid {OTHER_USER}")]
 )

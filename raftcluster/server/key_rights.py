@@ -1,0 +1,214 @@
+"""The rights to the product's own keys of the configuration.
+
+Shared files, links to the help desk and the node's settings are stored as keys, and most have calls of their own. A
+client may read, set or delete such a key only if it may make the call that is dedicated to that. So each right is
+stated once, at that call.
+
+Root and the node's user are not restricted. The `config.*` calls of all other clients are executed on a
+`RestrictedConfig`. It refuses a call that names a forbidden key or prefix. A call with a wider prefix, such as the
+empty one, acts as if the unreadable keys did not exist, so that it goes on working for a program's own keys.
+
+The check belongs at the socket. A state machine does not know the caller, and must apply a command as releases do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, Literal, NamedTuple
+
+from raftcluster.codec import Value
+from raftcluster.config.api import Config, roll_back
+from raftcluster.config.history import ACCESS_LINKS, Difference, list_changes
+from raftcluster.config.machine import ConfigVersion
+from raftcluster.config.reconciler import PrefixValues, Versions, read_changed
+from raftcluster.config.rules import shared_key
+from raftcluster.errors import MissingPrivilege
+from raftcluster.internal.arguments import to_count
+from raftcluster.internal.waiting.aio import AsyncIteration
+
+Action = Literal["read", "set", "delete"]
+
+
+class ProductKeys(NamedTuple):
+    """The keys with one prefix, and the dedicated call for each action. None allows only root and the node's user."""
+
+    prefix: str
+    read: str
+    set: str | None
+    delete: str | None
+    needs_mail: bool = False
+    """True if the keys belong to the program in a cluster without mail."""
+
+
+PRODUCT_KEYS: Final = (
+    ProductKeys("files/", "files.get", "files.put", "files.remove", needs_mail=True),
+    ProductKeys(ACCESS_LINKS, "web.links", "web.token", "web.withdraw", needs_mail=True),
+    ProductKeys("local/raftcluster/", "backups.status", "backups.schedule", "backups.cancel"),
+    ProductKeys("local/maillog/", "config.local.get", None, None),
+)
+
+
+class KeyRights:
+    """What the restricted clients of one socket may do to keys."""
+
+    def __init__(self, may_call: Callable[[str], bool], *, has_mail: bool) -> None:
+        rows = [row for row in PRODUCT_KEYS if has_mail or not row.needs_mail]
+
+        def forbidden(action: Action) -> tuple[str, ...]:
+            return tuple(row.prefix for row in rows if (call := getattr(row, action)) is None or not may_call(call))
+
+        self._forbidden = {"read": forbidden("read"), "set": forbidden("set"), "delete": forbidden("delete")}
+
+    def may_read(self, key: str) -> bool:
+        """Return True if the client may see this key or override."""
+        return not shared_key(key).startswith(self._forbidden["read"])
+
+    def check(self, action: Action, key: Value) -> None:
+        """Raise `MissingPrivilege` for a forbidden key, override or prefix. Malformed keys are left to `Config`."""
+        if isinstance(key, str) and shared_key(key).startswith(self._forbidden[action]):
+            raise _refusal(action, key)
+
+    def check_type(self, action: Action, prefix: Value) -> None:
+        """Raise `MissingPrivilege` if a type at `prefix` would govern forbidden keys: it covers all keys below it."""
+        if isinstance(prefix, str):
+            folder = shared_key(f"{prefix}/")
+            if any(folder.startswith(each) or each.startswith(folder) for each in self._forbidden[action]):
+                raise _refusal(action, f"the type of {prefix}")
+
+
+def _refusal(action: Action, subject: str) -> MissingPrivilege:
+    text = f"this user may not {action} {subject:.300}, which belongs to raftcluster"
+    return MissingPrivilege(text, subject=subject[:300], remedy="run it with sudo")
+
+
+class RestrictedOwner(NamedTuple):
+    """Takes the place of the node as the owner of a `config.*` call, and offers no way around the restrictions."""
+
+    config: RestrictedConfig
+
+
+class RestrictedConfig:
+    """The part of `Config` that the calls use, within `KeyRights`.
+
+    It does not inherit from `Config`, so a new call fails for restricted clients until it has a method here.
+    """
+
+    def __init__(self, config: Config, rights: KeyRights) -> None:
+        self._config = config
+        self._host = config._host  # noqa: SLF001
+        self._rights = rights
+        self.local = _RestrictedLocal(config, rights)
+        # These reveal no value and change no key.
+        self.arevision = config.arevision
+        self.revision = config.revision
+        self.revision_at = config.revision_at
+        self.verify = config.verify
+        self.schemas = config.schemas
+        self.reports = config.reports
+        self.worker_problems = config.worker_problems
+
+    # ---- Changes
+
+    def set(self, key: str, **options: Any) -> int:
+        self._rights.check("set", key)
+        return self._config.set(key, **options)
+
+    def delete(self, key: str, **options: Any) -> int:
+        self._rights.check("delete", key)
+        return self._config.delete(key, **options)
+
+    def transact(self, conditions: Sequence[Value], changes: Sequence[Value], **options: Any) -> int:
+        for condition in conditions:
+            match condition:
+                case [key, _, _]:
+                    self._rights.check("read", key)
+        for change in changes:
+            match change:
+                case ["set", key, _]:
+                    self._rights.check("set", key)
+                case ["delete", key]:
+                    self._rights.check("delete", key)
+        return self._config.transact(conditions, changes, **options)
+
+    def rollback(self, revision: int, prefix: str = "", **options: Any) -> int:
+        return roll_back(self.diff(revision, None, prefix), prefix, self.transact, **options)
+
+    def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
+        self._rights.check_type("set", prefix)
+        return self._config._register_schema(prefix, document, version, deadline)  # noqa: SLF001
+
+    def unregister(self, prefix: str, **options: Any) -> int:
+        self._rights.check_type("delete", prefix)
+        return self._config.unregister(prefix, **options)
+
+    # ---- Reads of one key
+
+    def get(self, key: str, **options: Any) -> Value:
+        self._rights.check("read", key)
+        return self._config.get(key, **options)
+
+    def effective(self, key: str, **options: Any) -> ConfigVersion | None:
+        self._rights.check("read", key)
+        return self._config.effective(key, **options)
+
+    def entry(self, key: str, **options: Any) -> ConfigVersion | None:
+        self._rights.check("read", key)
+        return self._config.entry(key, **options)
+
+    def history(self, key: str, **options: Any) -> list[ConfigVersion]:
+        self._rights.check("read", key)
+        return self._config.history(key, **options)
+
+    # ---- Reads below a prefix
+
+    def keys(self, prefix: str = "", **options: Any) -> list[str]:
+        self._rights.check("read", prefix)
+        return list(filter(self._rights.may_read, self._config.keys(prefix, **options)))
+
+    def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
+        self._rights.check("read", prefix)
+        return list_changes(self._host, prefix, to_count(limit, "limit"), before, self._rights.may_read)
+
+    def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
+        self._rights.check("read", prefix)
+        return {key: each for key, each in self._config.at(revision, prefix).items() if self._rights.may_read(key)}
+
+    def diff(self, first: int, second: int | None = None, prefix: str = "") -> list[Difference]:
+        self._rights.check("read", prefix)
+        return [each for each in self._config.diff(first, second, prefix) if self._rights.may_read(each.key)]
+
+    def awatch(self, prefix: str = "", since: int | None = None) -> AsyncIteration[ConfigVersion]:
+        self._rights.check("read", prefix)
+        return self._config._awatch(prefix, since, self._rights.may_read)  # noqa: SLF001
+
+    def _read_changed(self, prefix: str, known: Versions | None) -> PrefixValues:
+        self._rights.check("read", prefix)
+        return read_changed(self._host, prefix, known, self._rights.may_read)
+
+    def _read_values(self, prefix: str, node: str | None, consistency: Value) -> Mapping[str, Value]:
+        values = self._config._read_values(prefix, node, consistency)  # noqa: SLF001
+        return {name: value for name, value in values.items() if self._rights.may_read(f"{prefix}/{name}")}
+
+
+class _RestrictedLocal:
+    """`Config.local` within `KeyRights`."""
+
+    def __init__(self, config: Config, rights: KeyRights) -> None:
+        self._local = config.local
+        self._rights = rights
+
+    def set(self, key: str, value: Value) -> None:
+        self._rights.check("set", key)
+        self._local.set(key, value)
+
+    def delete(self, key: str) -> None:
+        self._rights.check("delete", key)
+        self._local.delete(key)
+
+    def get(self, key: str, default: Value = None) -> Value:
+        self._rights.check("read", key)
+        return self._local.get(key, default)
+
+    def keys(self, prefix: str = "local/") -> list[str]:
+        self._rights.check("read", prefix)
+        return list(filter(self._rights.may_read, self._local.keys(prefix)))
