@@ -7,12 +7,16 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.backup import recover
+from raftcluster.consensus.ports import Timing
 from raftcluster.errors import Excluded, StorageFailed
 from raftcluster.internal import limits
+from tests.consensus.test_table_comparer import assert_excluded
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
+
+NO_ELECTIONS = Timing(election_min=3600.0, election_max=7200.0, check_quorum=3600.0, compare=0.05)
 
 
 def copy(cluster, *numbers):
@@ -98,6 +102,63 @@ def test_a_rolled_back_majority_stops_when_the_third_returns_and_both_histories_
         recover(cluster.path(number), confirm="test")
         with Node.open(cluster.path(number)) as node:
             assert node.config.get("a/b0") == value
+
+
+def start_without_leader(cluster, *numbers):
+    nodes = [cluster.start(number, ready_seconds=0, timing=NO_ELECTIONS) for number in numbers]
+    eventually(lambda: all(len(node._replica.guard.linked) == len(nodes) - 1 for node in nodes), SECONDS, "links")
+
+
+def elect(node):
+    node._runtime.call(lambda replica: replica.engine.campaign(), deadline=SECONDS)
+
+
+def withhold_commits_and_receipts(node):
+    """Keep `node` at the moment at which it has stored an entry, but has heard of neither its commit nor a receipt."""
+    detector = node._exclusions.rollback_detector
+    deliver, commit_index = detector.deliver, node._replica.engine.commit_index
+
+    def deliver_entries(peer, message):
+        if message["type"] == "append_entries":
+            deliver(peer, {**message, "commit_index": commit_index})
+        elif message["type"] != "evidence":
+            deliver(peer, message)
+
+    detector.deliver = deliver_entries
+
+
+def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back_majority_has_lost(tmp_path):
+    """The majority uses a term twice, so Raft takes the third node's entry for the one that has replaced it."""
+    with Cluster(tmp_path, 3) as cluster:
+        leader = cluster.leader()
+        follower, third = sorted({0, 1, 2} - {leader})
+        for number in (third, follower, leader):  # The leader stops last, so no log is longer than its own.
+            cluster.stop(number)
+            shutil.copytree(cluster.path(number), cluster.path(number).with_suffix(".copy"))
+
+        start_without_leader(cluster, leader, follower, third)
+        withhold_commits_and_receipts(cluster.nodes[third])
+        elect(cluster.nodes[leader])
+        cluster.nodes[leader].config.set("a/lost", 1)
+        index, journal = cluster.nodes[leader].status()["applied_index"], cluster.nodes[third]._replica.journal
+        eventually(lambda: journal.durable_index >= index, SECONDS, "the entry on the third node")
+        for number in (third, follower, leader):
+            cluster.stop(number)
+
+        put_back(cluster, leader)
+        put_back(cluster, follower)
+        start_without_leader(cluster, leader, follower)
+        elect(cluster.nodes[leader])
+        while cluster.nodes[leader].status()["applied_index"] < journal.last_index + limits.EVIDENCE_DIGESTS:
+            cluster.nodes[leader].config.set("a/later", cluster.nodes[leader].status()["applied_index"])
+
+        returned = cluster.start(third, ready_seconds=0, timing=NO_ELECTIONS)
+        assert_excluded(cluster, third)
+        assert not returned._exclusions.rollback_detector.evidence.forked, "the digests of the log have noticed it"
+        assert cluster.nodes[leader].config.get("a/lost", None) is None
+    recover(cluster.path(third), confirm="test")
+    with Node.open(cluster.path(third)) as node:
+        assert node.config.get("a/lost") == 1
 
 
 def test_a_damaged_file_of_receipts_is_named(tmp_path):
