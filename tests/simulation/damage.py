@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from raftcluster.consensus.table_comparer import TableComparer
 from tests.simulation.light_cluster import LightCluster, LightNode
 from tests.simulation.machines import LINES, count
 from tests.simulation.world import World
@@ -20,16 +19,7 @@ PATIENCE = 15.0
 
 
 class WatchedNode(LightNode):
-    """A node with a table comparer."""
-
-    def start(self):
-        before = self.incarnation
-        super().start()
-        if self.incarnation > before:
-            self.replica.timing = replace(self.replica.timing, compare=ROUND_SECONDS)
-            self.table_comparer = TableComparer(
-                self.replica, self.rollback_detector, self.cluster.reports.append, self.cluster.disabled
-            )
+    """A node whose tables can be damaged."""
 
     def damage(self, how=None, key=None):
         """Restart with an old row altered, lost or added."""
@@ -63,7 +53,8 @@ class WatchedCluster(LightCluster):
         super().__init__(world, size, 256, disabled, WatchedNode)
         self.bounds = replace(self.bounds, compare_rows=compare_rows)
         self.old = [bytes(8) + number.to_bytes(3) for number in range(rows)]
-        self.reports, self.is_busy = [], False
+        self.is_busy = False
+        self.compare_tables(ROUND_SECONDS)
         for node in self.nodes.values():
             node.image.tables[TABLE] = dict.fromkeys(self.old, value)
             node.start()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -16,6 +17,7 @@ from raftcluster.consensus.ports import Bounds, Ports, Timing
 from raftcluster.consensus.receipts import Evidence
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDetectorPorts
+from raftcluster.consensus.table_comparer import TableComparer
 from raftcluster.errors import Excluded, FrameError
 from tests.simulation.disk import Disk
 from tests.simulation.machines import LINES, Ledger
@@ -78,6 +80,15 @@ class LightNode:
         )
         cluster.network.started(self.name)
         self._step_within(0.0)
+        if cluster.round_seconds is not None:
+            self.start_table_comparer()
+
+    def start_table_comparer(self):
+        cluster = self.cluster
+        self.replica.timing = replace(self.replica.timing, compare=cluster.round_seconds)
+        self.table_comparer = TableComparer(
+            self.replica, self.rollback_detector, cluster.on_disagreement, cluster.disabled
+        )
 
     def crash(self):
         if self.up:
@@ -170,7 +181,21 @@ class LightCluster:
         self.voters = list(self.nodes)
         self.network = Network(world, Options(voters=size), self.nodes)
         self.acknowledged = []
+        self.round_seconds = None
+        """The interval at which the nodes compare their tables, or None while they do not."""
+        self.reports = []
+        """The disagreements that the table comparers have reported."""
         self._number = 0
+
+    def compare_tables(self, round_seconds):
+        """Give each node a table comparer from now on, also after a restart."""
+        self.round_seconds = round_seconds
+        for node in self.running:
+            node.start_table_comparer()
+
+    def on_disagreement(self, found):
+        self.world.tell("", f"{found.span.table} differs between {found.groups}")
+        self.reports.append(found)
 
     @property
     def running(self):

@@ -11,8 +11,17 @@ minority may be down during all that, and be misled later. In the end:
 * if that node returned together with those that were put back, they have decided nothing;
 * a majority that agrees goes on.
 
-`rollback_recent` leaves no time for receipts, so only the first three rules hold there. When all nodes that knew of a
-command are put back, the rollback cannot be detected; such runs are counted as `untold`.
+When all nodes that knew of a command are put back, the rollback cannot be detected; such runs are counted as `untold`.
+
+`rollback_recent` leaves no time for receipts, so only the first three rules hold there. Nor does it leave time for
+every node to learn that the last entries were committed. To a node that has not, the second history looks like the
+continuation of its own, and it follows. That has two outcomes, which the first two rules must allow for:
+
+* The node replaces those entries. It then has the second history, and must stay apart from the nodes with the first.
+* The second history has used the same term at those indexes, so the node keeps its entries and applies them. Its tables
+  then differ from the others', and the table comparer must stop it or raise its alarm. Such runs count as `diverged`.
+
+Neither excuses an alarm about nodes that are alike, nor lets nodes work together that differed before they met.
 """
 
 from __future__ import annotations
@@ -20,6 +29,8 @@ from __future__ import annotations
 from copy import deepcopy
 from itertools import combinations, product
 
+from raftcluster.consensus.operations import Ring
+from raftcluster.consensus.table_comparer import DIVERGED
 from raftcluster.internal import limits
 from tests.simulation.light_cluster import LightCluster
 from tests.simulation.world import World
@@ -110,6 +121,8 @@ def run(profile: str, world: World, disabled) -> list[str]:
         cluster.write(0.62, victims)
     misled = {node: node.ledger() for node in sleepers}
     unheard = [node for node in victims if are_away and node.name in node.rollback_detector.evidence.excluded]
+    before_meeting = {node: node.ledger() for node in nodes}
+    cluster.compare_tables(limits.COMPARE_SECONDS)
     cluster.network.unblock()
     for node in intact:
         node.start()
@@ -131,10 +144,25 @@ def run(profile: str, world: World, disabled) -> list[str]:
         )
 
     found = unnoticed()
-    if not cluster.write(PATIENCE if has_quorum() else 1.0) and has_quorum():
+    goes_on = cluster.write(PATIENCE if has_quorum() else 1.0)
+    if not goes_on and diverged(nodes):  # The change may have gone to the node that has stopped since.
+        goes_on = cluster.write(PATIENCE)
+    if not goes_on and has_quorum():
         found.append("liveness: a majority that agrees does not go on")
     cluster.wait(3.0, lambda: not has_quorum() or len({node.replica.engine.applied for node in cluster.running}) == 1)
-    cluster.wait(PATIENCE, lambda: has_met(nodes))  # A fork that closes a link is told on the next one.
+
+    def silent_differences():
+        return [
+            f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
+            for one, other in combinations([node for node in nodes if node.up or node in diverged(nodes)], 2)
+            if other.name not in one.rollback_detector.evidence.forked
+            and not are_alike(one.ledger(), other.ledger())
+            and not (is_recent and are_alike(before_meeting[one], before_meeting[other]) and is_reported(one, other))
+        ]
+
+    # A fork that closes a link is told on the next one, and the table comparer needs some rounds.
+    cluster.wait(PATIENCE, lambda: has_met(nodes) and not silent_differences())
+    world.counts["diverged"] += bool(cluster.reports)
     world.counts["untold"] += not intact and len(cluster.running) == size
     world.counts["stopped"] += size - len(cluster.running)
 
@@ -149,17 +177,44 @@ def run(profile: str, world: World, disabled) -> list[str]:
                 node.ledger(), held[intact[0]]
             ):
                 found.append(f"too late: {node.name} has decided by old data")
+    outvoted = [node for node in diverged(nodes) if sum(have_forked(node, other) for other in nodes) > size // 2]
+    may_be_excluded = {node.name for node in victims + (outvoted if is_recent else [])}
     for node in nodes:
-        if innocent := set(node.rollback_detector.evidence.excluded) - {victim.name for victim in victims}:
+        if innocent := set(node.rollback_detector.evidence.excluded) - may_be_excluded:
             found.append(f"false alarm: {node.name} excludes {sorted(innocent)}")
     for one, other in combinations(cluster.running, 2):
         if other.name in one.rollback_detector.evidence.forked:
             world.counts["forks"] += 1
             if intact and not (are_away and {one, other} & {*sleepers, *victims}):
-                found.append(f"false alarm: {one.name} stays apart from {other.name}")
-        elif not are_alike(one.ledger(), other.ledger()):
-            found.append(f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}")
-    return found
+                world.counts["forks of intact nodes"] += 1
+                if not (is_recent and have_forked(one, other)):
+                    found.append(f"false alarm: {one.name} stays apart from {other.name}")
+    if cluster.reports and not any(have_forked(one, other) for one, other in combinations(nodes, 2)):
+        found.append(f"false alarm: {cluster.reports[0]}")
+    return found + silent_differences()
+
+
+def diverged(nodes):
+    """The nodes that know that the table comparer has excluded them."""
+    return [node for node in nodes if node.rollback_detector.evidence.excluded.get(node.name) == DIVERGED]
+
+
+def is_reported(one, other):
+    """True if the table comparer has stopped one of the two and the other names it, or both show its alarm."""
+    if not (one.up and other.up):
+        stopped = {node.name for node in (one, other) if not node.up}
+        return all(stopped <= node.rollback_detector.evidence.excluded.keys() for node in (one, other) if node.up)
+    return all(
+        any(each.span.table != Ring.FULL_NAME for each in node.table_comparer.undecided) for node in (one, other)
+    )
+
+
+def have_forked(one, other):
+    """True if the two have committed different entries at some index, as far as their logs reach back."""
+    logs = one.replica.journal, other.replica.journal
+    first = max(log.first_index for log in logs) + 1  # The first entry may be a placeholder.
+    last = min(node.replica.engine.commit_index for node in (one, other))
+    return any(logs[0].get(index) != logs[1].get(index) for index in range(first, last + 1))
 
 
 def has_met(nodes):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcluster.consensus.rollback_detector import CHECKS
+from raftcluster.consensus.rollback_detector import CHECKS, RollbackDetector
 from tests.simulation.simulation import simulate
 
 SEEDS = {
@@ -20,6 +20,31 @@ def test_a_seed_fails_without_the_check(check):
     profile, seed, violation = SEEDS[check]
     assert simulate(profile, seed).violations == []
     assert any(each.startswith(violation) for each in simulate(profile, seed, [check]).violations)
+
+
+def test_the_table_comparer_finds_the_entry_that_a_node_keeps_because_a_term_was_used_twice():
+    outcome = simulate("rollback_recent", 891682055)
+    assert outcome.violations == [] and outcome.counts["diverged"] == outcome.counts["stopped"] == 1
+    uncompared = simulate("rollback_recent", 891682055, ["slices", "samples"])
+    assert uncompared.violations[0].startswith("silent difference")
+
+
+def test_a_node_that_follows_the_second_history_stays_apart_from_one_that_has_committed_the_first():
+    outcome = simulate("rollback_recent", 891681953)
+    assert outcome.violations == [] and outcome.counts["forks of intact nodes"] == 1
+
+
+def test_intact_nodes_with_one_history_must_not_stay_apart(monkeypatch):
+    compare = RollbackDetector._compare
+
+    def compare_wrongly(detector, peer, link):
+        compare(detector, peer, link)
+        if detector.evidence.forked:
+            detector._separate(peer)
+
+    assert simulate("rollback_recent", 6).violations == []
+    monkeypatch.setattr(RollbackDetector, "_compare", compare_wrongly)
+    assert any("stays apart" in each for each in simulate("rollback_recent", 6).violations)
 
 
 def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
