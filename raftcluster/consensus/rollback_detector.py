@@ -15,6 +15,9 @@ would grow with the square of their number. They take part in all else, so one w
 While all other members are away, a rolled-back majority cannot know of its loss, and keeps accepting changes until one
 of them returns. The members that it has misled are not excluded. They and the returning ones stay apart, each with its
 own data, and the operator chooses between them.
+
+A rollback that no receipt has recorded can go unnoticed here. Only committed entries are compared, so a node may then
+keep an uncommitted entry whose index and term the others have used again. The `table_comparer` finds its effects.
 """
 
 from __future__ import annotations
