@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import math
 import smtplib
 import socket
 import threading
@@ -22,6 +24,7 @@ from raftcluster.internal import jobs
 from raftcluster.lifecycle.backup import schedule
 from raftcluster.mail.files import writer
 from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.maillog.files import Appender
 from raftcluster.mail.maillog.target import SyslogReceiver
@@ -37,6 +40,7 @@ from tests.support.receivers import StreamReceiver
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 HANG_SECONDS = 1.5
+POLICY_CONNECTIONS = 20
 Place = tuple[object, str]
 """A class or a module, and the name of a function in it that a job needs."""
 
@@ -76,6 +80,7 @@ def judges_soon(monkeypatch: pytest.MonkeyPatch) -> None:
         "config.reconciler.RETRY_MOST_SECONDS": 0.5,
         "lifecycle.backup.schedule.BACKUP_HANG_SECONDS": HANG_SECONDS,
         "lifecycle.backup.schedule.BACKUP_LOOK_SECONDS": 0.1,
+        "mail.policy.limits.POLICY_CONNECTIONS": POLICY_CONNECTIONS,
         "mail.maillog.exporter.ALARM_SECONDS": 0.2,
         "mail.maillog.exporter.LOOK_SECONDS": 0.1,
         "mail.maillog.exporter.STEADY_SECONDS": 0.1,
@@ -115,8 +120,16 @@ class NodeWithJobs:
         request = f"request=smtpd_access_policy\nprotocol_state=RCPT\nclient_address={client}\n"
         self.send_to_policy(f"{request}sender=a@example.net\nrecipient=b@example.org\n\n")
 
+    def connect_to_policy(self) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self._policy), timeout=5)
+
+    def unanswered(self) -> dict[str, int]:
+        """Return the requests without a verdict by their reasons, as the metrics have them."""
+        (checks,) = (each.values for each in self.node.extensions.metrics() if each.name == "checks_total")
+        return {reason: count for (action, reason), count in checks.items() if action == "none"}
+
     def send_to_policy(self, text: str) -> None:
-        with socket.create_connection(("127.0.0.1", self._policy), timeout=5) as sock:
+        with self.connect_to_policy() as sock:
             sock.sendall(text.encode())
             sock.recv(1024)
 
@@ -288,6 +301,49 @@ def test_without_traffic_alarms_last_as_long_as_their_faults(site: NodeWithJobs)
     eventually(lambda: site.health().level == "ok", what="the recovery")
     assert list(folder.iterdir()) == []
     assert site.node.greylist.stats()["records"] == 0
+
+
+def test_a_full_policy_server_is_degraded_until_it_has_room(
+    site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as idle:
+        for _ in range(POLICY_CONNECTIONS):
+            idle.enter_context(site.connect_to_policy())
+        for _ in range(jobs.FAILURES):
+            site.send_to_policy("GET / HTTP/1.0\r\n\r\n")
+        assert site.node.extensions.check_counts() == (0, 0)
+        site.ask_policy()
+        eventually(lambda: [each.code for each in site.health().alarms] == ["degraded"])
+        failed = site.node.extensions.check_counts().degraded
+        eventually(lambda: site.node.extensions.check_counts().degraded > failed, what="probes without traffic")
+        assert site.health().level == "critical"
+        monkeypatch.setattr("raftcluster.node.alarms.progress.DEGRADED_QUIET_SECONDS", math.inf)
+    eventually(lambda: site.health().level == "ok", what="the recovery without traffic")
+    assert site.unanswered() == {"refused": 1}
+    assert site.node.greylist.stats()["records"] == 0
+
+
+def test_each_way_in_counts_a_check_without_a_verdict_once(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> None:
+        raise PlantedLibraryError("it is planted")
+
+    greylist = site.node.greylist
+    ways: list[Callable[[dict[str, Any]], object]] = [
+        lambda mail: greylist.check(**mail),
+        lambda mail: asyncio.run(greylist.acheck(**mail)),
+        lambda mail: greylist.submit(lambda *_: None, **mail),
+        lambda mail: greylist.check_many([Mail(**mail)]),
+        lambda mail: asyncio.run(greylist.acheck_many([Mail(**mail)])),
+        lambda mail: greylist.submit_many(lambda *_: None, [Mail(**mail)]),
+        lambda mail: site.worker.greylist.check(**mail),
+    ]
+    for reason, client in (("rejected", "no address"), ("error", "192.0.2.7")):
+        for count, way in enumerate(ways, 1):
+            with suppress(RaftclusterError):
+                way({"client": client, "client_name": None, "sender": "", "recipient": "b@c", "instance": None})
+            assert site.unanswered()[reason] == count
+        assert (site.node.extensions.check_counts().degraded > 0) == (reason == "error")
+        monkeypatch.setattr(Pipeline, "prepare", fail)
 
 
 def test_verdicts_that_do_not_reach_the_mail_log(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:

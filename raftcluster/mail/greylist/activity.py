@@ -32,6 +32,8 @@ ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
 """Deferred mail that is not tried again for this long counts as never having come back, as in the report."""
 
 
+NO_VERDICT: Final = "none"
+"""The action under which a request is counted that has received no verdict."""
 _BY_RECORD = ("new", "early", "waited", "known")
 """A verdict with one of these reasons comes from a record, so it shows that the cluster works."""
 
@@ -98,6 +100,14 @@ class Activity:
             if is_before_start and is_degraded:
                 self._before_start += count
 
+    def add_unanswered(self, reason: str, count: int) -> None:
+        """Count requests that have received no verdict at all, whichever way they came in.
+
+        They count as degraded, except for the calls that were refused for an invalid argument.
+        """
+        with self._lock:
+            self._counts[NO_VERDICT, reason, reason != Rejected.code] += count
+
     def _add_to_second(self, second: int, checks: int, deferrals: int) -> None:
         if not self._seconds or (last := self._seconds[-1])[0] != second:
             self._seconds.append([second, checks, deferrals])
@@ -111,9 +121,10 @@ class Activity:
             return dict(self._counts)
 
     def decided(self) -> tuple[int, int]:
-        """Return how many checks since the start were decided by a record, and how many without the cluster.
+        """Return how many checks since the start were decided by a record, and how many have failed.
 
-        The alarms come from these numbers. A restart is no fault, so what workers have decided during it is left out.
+        A check has failed if it was answered without the cluster, or not at all. The alarms come from these numbers. A
+        restart is no fault, so what workers have decided during it is left out.
         """
         with self._lock:
             counts = [(reason, degraded, count) for (_, reason, degraded), count in self.counts().items()]

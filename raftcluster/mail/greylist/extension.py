@@ -26,6 +26,7 @@ from raftcluster.mail.greylist.lists import remote as remote_lists
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
+from raftcluster.mail.greylist.probe import CheckProbe
 from raftcluster.mail.greylist.records import remote as remote_records
 from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.records.rewind import rewind_greylist
@@ -65,7 +66,7 @@ class DecisionLog(Protocol):
 
 
 class GreylistExtension(Extension, Rewindable):
-    """Adds the greylist to a node. The attribute `greylist` exists once the extension is open."""
+    """Adds the greylist to a node. The attributes `greylist` and `probe` exist once the extension is open."""
 
     name = "greylist"
     calls = (*remote.CALLS, *remote_lists.CALLS, *remote_records.CALLS)
@@ -105,8 +106,11 @@ class GreylistExtension(Extension, Rewindable):
             has_cluster_time=host.has_cluster_time,
             wait_for_peers=host.wait_for_peers,
             wait_for_lines=host.wait_for_lines,
+            on_unanswered=self.activity.add_unanswered,
         )
         self._parts.callback(self.greylist.close)
+        self.probe = CheckProbe(host, self.greylist, self.activity)
+        self._parts.callback(self.probe.close)
         self._first_settings = FirstSettings(self.greylist, context.node.facts)
         self._parts.callback(self._first_settings.close)
         self._idle_expiry = IdleExpiry(host, self._machine.gate)
@@ -120,6 +124,7 @@ class GreylistExtension(Extension, Rewindable):
         self._idle_expiry.start()
         self._wait_endings.start()
         self._members.start()
+        self.probe.start()
         self.greylist._watch.start()  # noqa: SLF001 - Starting is no part of the public API.
 
     def wait_ready(self, seconds: float) -> None:
@@ -167,7 +172,7 @@ class GreylistExtension(Extension, Rewindable):
         return alarms if self._node.is_arbiter else alarms | self.greylist.troubles()
 
     def check_counts(self) -> CheckCounts:
-        return CheckCounts(*self.activity.decided())
+        return self.probe.counts()
 
     def metrics(self) -> Iterator[Metric]:
         checks = dict.fromkeys(_USUAL_VERDICTS, 0)
@@ -178,7 +183,7 @@ class GreylistExtension(Extension, Rewindable):
                 degraded += count
         stats = self.greylist.stats()
         yield Metric("checks_total", "Checks of Postfix, workers and the API.", checks, ("action", "reason"))
-        yield Metric("degraded_checks_total", "Checks answered without the cluster.", degraded)
+        yield Metric("degraded_checks_total", "Checks answered without the cluster, or not at all.", degraded)
         yield Metric("greylist_records", "Records in the cluster's greylist.", stats["records"])
         yield Metric("greylist_local_records", "The node's records that are not merged yet.", stats["alone"])
         yield Metric("greylist_allowed_clients", "Clients that no longer wait.", stats["allowed_clients"])

@@ -44,6 +44,11 @@ class PolicyConnection:
         self._since = now
         """The time at which the connection became idle or the current request began."""
 
+    @property
+    def awaits_answer(self) -> bool:
+        """True if closing the connection now would leave a policy request without an answer."""
+        return self.is_checking or (self._parser is not None and self._parser.has_policy_request)
+
     def begin_check(self, now: float) -> bool:
         """Take up a mail that has arrived in one piece, unless anything else is under way.
 

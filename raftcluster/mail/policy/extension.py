@@ -64,6 +64,8 @@ class PolicyExtension(Extension):
         server.start()
         with closing(server):
             self.server = server
+            self._greylist.probe.deadline = self.settings.deadline
+            self._greylist.probe.has_room = server.has_room
             yield
 
     def status(self) -> Mapping[str, Any]:

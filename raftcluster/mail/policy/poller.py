@@ -22,13 +22,18 @@ from raftcluster.errors import FrameError
 from raftcluster.internal import forks
 from raftcluster.internal.jobs import Job
 from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
 from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each
 from raftcluster.mail.policy.connection import OnRequest, PolicyConnection
-from raftcluster.mail.policy.protocol import GRAMMAR, parse_requests
+from raftcluster.mail.policy.protocol import GRAMMAR, has_policy_request, parse_requests
 
 log = logging.getLogger("raftcluster.policy")
 READ_BYTES: Final = 2_048
 """A request of Postfix has about 700."""
+REFUSED_CONNECTIONS: Final = 32
+"""Connections beyond the limit that stay open until their first bytes show whether they carry a request."""
+REFUSED_SECONDS: Final = 1.0
+"""The longest wait for those bytes. Postfix sends its request as soon as it has connected."""
 _ONE: Final = struct.pack("Q", 1)
 
 
@@ -42,12 +47,16 @@ class PolicyPoller:
         on_request: OnRequest,
         warn: Callable[[str, str], None],
         job: Job,
+        count_unanswered: CountUnanswered,
     ) -> None:
         """`limit` is for the number of connections; `warn` takes the kind of a problem and its message.
 
-        Failures for which no client is to blame count as failures of `job`.
+        Failures for which no client is to blame count as failures of `job`. `count_unanswered` is told of each
+        request whose connection is closed without an answer.
         """
         self._job = job
+        self._count_unanswered = count_unanswered
+        self._refused: dict[int, tuple[socket.socket, float]] = {}  # By descriptor, with the time; the oldest first.
         self.connections: dict[PolicyConnection, int] = {}
         """Those that are open, with the events for which they are registered."""
         self.unflushed: set[PolicyConnection] = set()
@@ -77,6 +86,8 @@ class PolicyPoller:
                     self.unflushed.add(connection)
             elif descriptor in self._listeners:
                 self._accept(self._listeners[descriptor])
+            elif descriptor in self._refused:
+                self._close_refused(descriptor)
         return readable
 
     def read(self, connections: list[PolicyConnection], checks: dict[PolicyConnection, Mail]) -> None:
@@ -129,19 +140,28 @@ class PolicyPoller:
         """Disconnect after an error, which must not reach the other clients."""
         if isinstance(error, FrameError):
             self._warn("malformed", f"{error.message}; the client is disconnected")
+            self.disconnect(connection, "malformed")
         else:
             log.error("a policy request failed; the client is disconnected", exc_info=error)
             self._job.note_failure(error)
-        self.disconnect(connection)
+            self.disconnect(connection, "error")
 
-    def disconnect(self, connection: PolicyConnection) -> None:
-        """Close at once, after the answers that the socket takes."""
+    def disconnect(self, connection: PolicyConnection, reason: str = "unended") -> None:
+        """Close at once, after the answers that the socket takes. An unanswered request is counted under `reason`."""
+        if connection.awaits_answer:
+            self._count_unanswered(reason, 1)
         if connection.unsent:
             send_to_each([connection.socket], [connection.unsent])
         self._register(connection, 0)
         del self.connections[connection], self._by_descriptor[connection.socket.fileno()]
         self.unflushed.discard(connection)
         connection.socket.close()
+
+    def close_silent(self, now: float) -> None:
+        """Close the connections beyond the limit that have sent nothing for `REFUSED_SECONDS`."""
+        for descriptor, (_, accepted_at) in list(self._refused.items()):
+            if now - accepted_at >= REFUSED_SECONDS:
+                self._close_refused(descriptor)
 
     def resume_accepting(self) -> None:
         """Try again after a lack of descriptors or memory."""
@@ -168,6 +188,8 @@ class PolicyPoller:
         self.stop_listening()
         for connection in list(self.connections):
             self.disconnect(connection)
+        for descriptor in list(self._refused):
+            self._close_refused(descriptor)
         self._waker.close()
         self._epoll.close()
 
@@ -183,6 +205,26 @@ class PolicyPoller:
             self._epoll.register(connection.socket, events)
             self.connections[connection] = events
 
+    def _refuse(self, client: socket.socket) -> None:
+        """Close a connection beyond the limit as soon as it has sent something."""
+        if len(self._refused) >= REFUSED_CONNECTIONS:
+            self._close_refused(next(iter(self._refused)))
+        try:
+            client.setblocking(False)
+            forks.release(client.fileno())
+            self._epoll.register(client, select.EPOLLIN)
+        except OSError:
+            client.close()
+        else:
+            self._refused[client.fileno()] = client, time.monotonic()
+
+    def _close_refused(self, descriptor: int) -> None:
+        client, _ = self._refused.pop(descriptor)
+        with client, suppress(OSError):
+            self._epoll.unregister(client)
+            if has_policy_request(client.recv(READ_BYTES)):
+                self._count_unanswered("refused", 1)
+
     def _accept(self, listener: socket.socket) -> None:
         for _ in range(self._limit + 1):
             try:
@@ -196,7 +238,7 @@ class PolicyPoller:
                 return
             if len(self.connections) >= self._limit:
                 self._warn("refused", f"more than {self._limit} connections; the newest is refused")
-                client.close()
+                self._refuse(client)
                 continue
             connection = PolicyConnection(client, self._on_request, time.monotonic())
             self.connections[connection], self._by_descriptor[client.fileno()] = 0, connection

@@ -73,6 +73,11 @@ class Parser:
         """After `next` returned None: the beginning of a request has arrived."""
         return bool(self._buffer) or self._lines > 0
 
+    @property
+    def has_policy_request(self) -> bool:
+        """True if the unfinished or malformed input has declared itself a policy request, as a port scan does not."""
+        return self._attributes.get("request") == ACCESS_POLICY
+
     def feed(self, data: bytes | bytearray | memoryview) -> None:
         """Add received bytes."""
         self._buffer += data
@@ -205,6 +210,11 @@ def is_outgoing(attributes: Attributes) -> bool:
     That is so if the client has authenticated, or if main.cf says `policy_context=outgoing`.
     """
     return bool(attributes.get("sasl_username")) or attributes.get("policy_context") == OUTGOING
+
+
+def has_policy_request(data: bytes) -> bool:
+    """Return True if the first bytes of a connection declare a policy request, as those of a port scan do not."""
+    return f"request={ACCESS_POLICY}".encode() in data
 
 
 def to_action(verdict: Verdict) -> str:

@@ -8,7 +8,8 @@ answers with the administrator's `on_unavailable`. Checks carry Postfix's `insta
 verdict and counts once.
 
 1. Each request is answered within the deadline, or the connection is closed without an answer, as Postfix expects of a
-   server in trouble: after malformed input, an incomplete request, or answers that are not read.
+   server in trouble: after malformed input, an incomplete request, or answers that are not read. The greylist counts
+   such a request as a failed check, and so the alarms see it.
 2. All checks have the same time from their arrival, so the oldest batch is the next to be overdue. A verdict after its
    deadline is dropped. A request that has waited behind another on its connection is a batch of its own.
 3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
@@ -82,6 +83,10 @@ NOT_AT_RCPT: Final = (
     "nothing has been greylisted: the policy server decides at RCPT, and so far was asked only at {state}; "
     "put check_policy_service into smtpd_recipient_restrictions"
 )
+FULL: Final = (
+    "the policy server has reached its limit of {limit} connections, and refuses further ones; "
+    "allow Postfix fewer smtpd processes, or see with `ss -p` which other program holds connections"
+)
 
 _Answers = Sequence[Verdict | RaftclusterError | None]
 """None stands for the end of the deadline."""
@@ -120,6 +125,7 @@ class PolicyServer:
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
         self._patience = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
         """A batch is overdue after this many seconds."""
+        self._count_unanswered = greylist._count_unanswered  # noqa: SLF001
         self._admission: CheckAdmission[_Batch] = CheckAdmission(self._patience / 2)
         self._address = parse_listen(listen)
         self._limit, self._idle_seconds, self._request_seconds = connections, idle_seconds, request_seconds
@@ -154,7 +160,9 @@ class PolicyServer:
         with contextlib.ExitStack() as opened:
             try:
                 listeners = self._open_listeners(opened)
-                self._poller = PolicyPoller(listeners, self._limit, self._on_request, self.warn, self._job)
+                self._poller = PolicyPoller(
+                    listeners, self._limit, self._on_request, self.warn, self._job, self._count_unanswered
+                )
             except OSError as error:
                 raise _refusal(error, self._listen) from error
             opened.callback(self._poller.close)
@@ -193,11 +201,16 @@ class PolicyServer:
         """
         return {**self._counts, "connections": len(self._connections)}
 
+    def has_room(self) -> bool:
+        """Return True if a new connection would be served."""
+        return len(self._connections) < self._limit
+
     def warnings(self) -> list[str]:
-        """Return advice to the operator while the mail server asks only where nothing is decided."""
-        if self._has_seen_rcpt or not self._other_state:
-            return []
-        return [NOT_AT_RCPT.format(state=self._other_state)]
+        """Return advice to the operator while the server is full, or is asked only where nothing is decided."""
+        warnings = [] if self.has_room() else [FULL.format(limit=self._limit)]
+        if self._other_state and not self._has_seen_rcpt:
+            warnings.append(NOT_AT_RCPT.format(state=self._other_state))
+        return warnings
 
     def close(self) -> None:
         """Stop listening, answer the current requests, and disconnect all clients.
@@ -385,6 +398,7 @@ class PolicyServer:
         try:
             self._greylist.decided_many(mails, verdicts, SOURCE)
         except Exception as error:  # noqa: BLE001 - it is logged
+            self._count_unanswered("error", len(answered))
             for connection in answered:
                 connection.unsent = b""
                 self._poller.fail(connection, error)
@@ -413,6 +427,7 @@ class PolicyServer:
                 self._poller.disconnect(connection)
         if self._file is not None and (listener := self._file.renew()) is not None:
             self._poller.replace_listeners(listener)
+        self._poller.close_silent(now)
         self._poller.resume_accepting()
 
     def _shut(self) -> None:

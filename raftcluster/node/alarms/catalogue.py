@@ -641,29 +641,32 @@ _GREYLISTING_AND_POSTFIX: Final = (
         unready=Unready(5, "checks are answered without the cluster"),
         rank=7,
         meaning="""
-            For 5 s, a member has answered most checks without the cluster, because the cluster did not decide them in
-            time. The setting `on_unavailable` determines [those answers](../mail/greylisting.md#without-a-quorum).
+            For 5 s, most checks at a member have [failed](../cluster/monitoring.md#failed-checks). Either the cluster
+            did not decide them in time, and [the setting `on_unavailable`](../mail/greylisting.md#without-a-quorum)
+            determined their answers. Or they got no answer, for example because the policy server has reached its
+            limit on connections. While no mail arrives, the member's own probes count as checks.
 
             For this alarm and for `checks-late`, the verdicts that workers have given without their node count, too, at
             the moment when the node hears of them. Those of an absence that began before the node's start count only in
             the metrics.
             """,
         remedy="""
-            Look at the other alarms first. Then check that member's log, and the disks and the load of all members.
+            Look at the other alarms first. Then check that member's status and log, and the disks and the load of all
+            members.
             """,
-        ends="when the cluster decides most checks again, or after 30 s without a check",
+        ends="when the cluster decides most checks again, or after 30 s in which no check and no probe has failed",
     ),
     AlarmKind(
         "checks-late",
         is_measured=True,
         rank=8,
         meaning="""
-            A member has answered at least a tenth of its checks without the cluster, throughout the last 16 s or the
-            last minute, because the cluster decided them too late.
+            At least a tenth of a member's checks have [failed](../cluster/monitoring.md#failed-checks), throughout the
+            last 16 s or the last minute. Usually the cluster decided them too late.
             """,
         remedy="""
-            Check the disks, the network and the load of the members. If they are slow by nature, allow more time with
-            `raftcluster serve --deadline`.
+            Look at that member's status and log. Then check the disks, the network and the load of the members. If they
+            are slow by nature, allow more time with `raftcluster serve --deadline`.
             """,
         ends="30 s after the share of such checks has fallen below a tenth",
     ),

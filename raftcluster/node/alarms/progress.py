@@ -26,7 +26,10 @@ RECOVERY_SECONDS: Final = 2.5
 OVERLOAD_SECONDS: Final = 16.0
 """The share is also judged over this shorter time, so that a steady overload shows soon."""
 DEGRADED_QUIET_SECONDS: Final = 30.0
-"""After this long without a check a node is no longer degraded, so that a load balancer tries it again."""
+"""After this long without a failed check a node is no longer degraded, so that a load balancer tries it again.
+
+While a fault lasts, the greylist's probes keep failing in place of the checks that no longer come.
+"""
 
 
 class _Commit(NamedTuple):

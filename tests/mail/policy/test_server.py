@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import resource
@@ -67,7 +68,8 @@ def serve() -> Iterator[Serve]:
 
     def start(host: LocalHost, listen: str = "inet:127.0.0.1:0", **settings: Any) -> PolicyServer:
         decided = settings.pop("decided", lambda *_: None)
-        server = PolicyServer(Greylist(host, on_decided=decided), listen, **settings)
+        unanswered = settings.pop("unanswered", lambda *_: None)
+        server = PolicyServer(Greylist(host, on_decided=decided, on_unanswered=unanswered), listen, **settings)
         server.start()
         servers.append(server)
         return server
@@ -378,6 +380,47 @@ def test_connections_are_bounded(host: LocalHost, serve: Serve, caplog: pytest.L
     with PolicyClient(server.address) as four:
         assert four.ask().startswith("DEFER_IF_PERMIT")
     assert "more than 2 connections" in caplog.text
+
+
+NO_REQUESTS = (b"", b"\n", b"GET / HTTP/1.1\r\n\r\n", b"x" * 10_000, b"\x16\x03\x01\x00\xa5", b"a=b\n")
+BROKEN_REQUESTS = {
+    "malformed": (request()[:-1] + b"nonsense\n\n", request(sender="x" * 10_000), request()[:-1] + b"a=b\n" * 100),
+    "unended": (request()[:-1], request()[:40]),
+}
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_each_request_without_an_answer_is_counted_and_no_port_scan(
+    host: LocalHost, serve: Serve, listen: str, is_full: bool
+) -> None:
+    counted: list[tuple[str, int]] = []
+    server = serve(host, listen, connections=1 if is_full else 10, unanswered=lambda *row: counted.append(row))
+    cases = [(data, "") for data in NO_REQUESTS]
+    cases += [(data, "refused" if is_full else reason) for reason, each in BROKEN_REQUESTS.items() for data in each]
+    cases += [(request(), "refused")] * is_full
+    with PolicyClient(server.address) as served:
+        assert served.ask() == FIRST
+        for data, reason in cases:
+            counted.clear()
+            with PolicyClient(server.address) as client:
+                client.send(data)
+                with contextlib.suppress(OSError):
+                    client.end()
+                assert client.hung_up()
+            assert counted == [(reason, 1)] * bool(reason), data
+        assert bool(server.warnings()) == is_full
+        assert served.ask() == FIRST
+
+
+def test_a_burst_beyond_the_limit_is_counted_in_full(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+    counted: list[tuple[str, int]] = []
+    server = serve(host, f"unix:{tmp_path}/s", connections=100, unanswered=lambda *row: counted.append(row))
+    with contextlib.ExitStack() as stack:
+        for _ in range(100):
+            assert stack.enter_context(PolicyClient(server.address)).ask() == FIRST
+        for _ in range(80):
+            stack.enter_context(PolicyClient(server.address)).send(request())
+        eventually(lambda: counted == [("refused", 1)] * 80)
 
 
 # --- addresses

@@ -67,21 +67,25 @@ class Collector:
 
         Raises `Rejected` for an invalid argument, and `Forked` in a forked process. The callback is then not called.
         """
-        check_deadline(deadline)
-        began = time.monotonic()
-        current = current or self._catch_up()
-        batch, sorted_out = self._pipeline.prepare(current, (mail,))
-        if not sorted_out:
-            group = (current, source, (began + deadline) // STEP_SECONDS)
-            self._collected.append((group, batch, callback, began, deadline))
-            self._bell.ring()
-        elif isinstance(ruling := sorted_out[0], RaftclusterError):
-            raise ruling
-        elif isinstance(ruling, Verdict):
-            self._pipeline.count_exempt([ruling])
-            self._answering.answer_at_once(callback, mail, source, ruling)
-        else:
-            self._start(batch, sorted_out, (mail,), (callback,), source, began, deadline)
+        try:
+            check_deadline(deadline)
+            began = time.monotonic()
+            current = current or self._catch_up()
+            batch, sorted_out = self._pipeline.prepare(current, (mail,))
+            if not sorted_out:
+                group = (current, source, (began + deadline) // STEP_SECONDS)
+                self._collected.append((group, batch, callback, began, deadline))
+                self._bell.ring()
+            elif isinstance(ruling := sorted_out[0], RaftclusterError):
+                raise ruling
+            elif isinstance(ruling, Verdict):
+                self._pipeline.count_exempt([ruling])
+                self._answering.answer_at_once(callback, mail, source, ruling)
+            else:
+                self._start(batch, sorted_out, (mail,), (callback,), source, began, deadline)
+        except Exception as error:
+            self._answering.note_error(error)
+            raise
 
     def _ask_for_flush(self) -> None:
         self._watch.add(self._flush, time.monotonic() + FLUSH_SECONDS)

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import Forked, RaftclusterError, Refusal, Rejected
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.greylist.machine.check import Mail
@@ -25,6 +25,8 @@ OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
 """Receives a verdict, or the `Rejected` of a request that can never be checked."""
 WriteLog = Callable[[Sequence[Mail], Sequence[Verdict], str], None]
 """Writes the verdicts of mails to the mail log, with the source of their checks."""
+CountUnanswered = Callable[[str, int], None]
+"""Counts requests that have received no verdict, given the reason and their number."""
 
 
 class Answering:
@@ -34,14 +36,26 @@ class Answering:
     end the node's thread.
     """
 
-    def __init__(self, write_log: WriteLog) -> None:
+    def __init__(self, write_log: WriteLog, count_unanswered: CountUnanswered) -> None:
         self._write_log = write_log
+        self._count_unanswered = count_unanswered
         self._logging = Job(Supervision.current().jobs, "verdicts are not logged", probe=lambda: write_log([], [], ""))
+
+    def note_error(self, error: Exception, count: int = 1) -> None:
+        """Count checks whose caller gets an error in place of a verdict."""
+        if isinstance(error, Forked):  # The counts belong to the parent, which may have held their lock.
+            return
+        is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
+        self._count_unanswered(Rejected.code if is_invalid else "error", count)
 
     def answer_list(
         self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
     ) -> None:
         """Answer the mails at `places` of one call of `submit_many`."""
+        if {*map(type, answers)} != {Verdict}:
+            for answer in answers:
+                if not isinstance(answer, Verdict):
+                    self.note_error(answer)
         if source:
             self._log(pick(mails, places), answers, source)
         try:
@@ -65,6 +79,7 @@ class Answering:
                 if isinstance(answer, Verdict):
                     callback(answer, None)
                 else:
+                    self.note_error(answer)
                     callback(None, answer)
             except BaseException:  # One caller must not keep the others from their answers.
                 log.exception("a caller's callback failed")

@@ -1,0 +1,99 @@
+"""Probes that stand in for checks while no mail arrives.
+
+The alarm `degraded` is computed from the outcomes of checks, but it also makes a load balancer stop sending them. So
+after a check has failed, the node repeats a probe until it succeeds, and the alarms count the probes like checks. The
+alarm then lasts as long as the fault, and ends with it.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from raftcluster.codec import Value
+from raftcluster.extension import CheckCounts
+from raftcluster.internal import limits
+from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.host import Errors, Host, submit_many
+from raftcluster.internal.jobs import PROBE_SECONDS
+from raftcluster.mail.greylist.activity import Activity
+from raftcluster.mail.greylist.api import Greylist
+from raftcluster.mail.greylist.machine.machine import NAME
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
+
+log = logging.getLogger("raftcluster.greylist")
+
+SUCCESSES: Final = 3
+"""After a failed probe, probing goes on until this many in a row have succeeded."""
+_NO_CHANGE: Final[Value] = ["merge", []]
+"""Takes the same path through the log as a check, and changes no record."""
+
+
+class CheckProbe(Background):
+    """Finds out whether a check would get a verdict from the cluster now. Any thread may call its methods."""
+
+    def __init__(self, host: Host, greylist: Greylist, activity: Activity) -> None:
+        super().__init__("check-probe", first_pause=UNTIL_WOKEN)
+        self._host = host
+        self._greylist = greylist
+        self._activity = activity
+        self.deadline = limits.CALL_SECONDS
+        """Seconds within which the cluster must answer a probe."""
+        self.has_room: Callable[[], bool] = lambda: True
+        """Returns False while the policy server refuses new connections."""
+        self._probes = CheckCounts()
+        self._degraded = 0  # The number of failed checks at the last call of `counts`.
+        self._answered = threading.Event()
+
+    def counts(self) -> CheckCounts:
+        """Return the outcomes of all checks and probes since the start, and start probing if a check has failed."""
+        decided, degraded = self._activity.decided()
+        if degraded != self._degraded:
+            self._degraded = degraded
+            self.wake()
+        probes = self._probes
+        return CheckCounts(decided + probes.decided, degraded + probes.degraded)
+
+    def close(self) -> None:
+        """End the thread, without waiting for the cluster's answer to a probe."""
+        self._closed.set()
+        self._answered.set()
+        super().close()
+
+    def _step(self) -> float:
+        successes_needed = 0
+        checks = self._activity.decided()
+        while not self._closed.is_set():
+            # An outage has its own alarm, and probes would only pile up in the log of a leader that cannot commit.
+            if self._host.outage() is None:
+                has_succeeded = self._succeeds()
+                if has_succeeded and not successes_needed:
+                    break  # A probe that has not failed may be blind to the fault, so its success does not count.
+                successes_needed = successes_needed - 1 if has_succeeded else SUCCESSES
+                before, checks = checks, self._activity.decided()
+                if checks == before:  # Otherwise there are real checks, which are better evidence.
+                    decided, degraded = self._probes
+                    self._probes = CheckCounts(decided + has_succeeded, degraded + (not has_succeeded))
+            self._closed.wait(PROBE_SECONDS)
+        return UNTIL_WOKEN
+
+    def _succeeds(self) -> bool:
+        try:
+            self._greylist._probe()  # noqa: SLF001 - It is no part of the public API.
+            return self.has_room() and (not self._greylist.known_settings.replicate or self._is_committed())
+        except Exception as error:  # noqa: BLE001 - The checks that have failed were logged.
+            log.debug("a probe has failed: %r", error)
+            return False
+
+    def _is_committed(self) -> bool:
+        answered = self._answered = threading.Event()
+        failures: list[Exception] = []
+
+        def on_results(results: list[Value], errors: Errors) -> None:
+            failures.extend(each for each in errors.values() if isinstance(each, CANNOT_DECIDE))
+            answered.set()
+
+        submit_many(self._host, NAME, [_NO_CHANGE], on_results, ids=None, deadline=self.deadline)
+        return not self._closed.is_set() and answered.wait(self.deadline) and not failures
