@@ -20,6 +20,7 @@ continuation of its own, and it follows. That has two outcomes, which the first 
 * The node replaces those entries. It then has the second history, and must stay apart from the nodes with the first.
 * The second history has used the same term at those indexes, so the node keeps its entries and applies them. Its tables
   then differ from the others', and the table comparer must stop it or raise its alarm. Such runs count as `diverged`.
+  In any profile, the same can happen to a node whose snapshot is a moment later than another node's.
 
 Neither excuses an alarm about nodes that are alike, nor lets nodes work together that differed before they met.
 """
@@ -151,13 +152,17 @@ def run(profile: str, world: World, disabled) -> list[str]:
         found.append("liveness: a majority that agrees does not go on")
     cluster.wait(3.0, lambda: not has_quorum() or len({node.replica.engine.applied for node in cluster.running}) == 1)
 
+    def were_alike(one, other):
+        """True if they were alike when they met. On each side of the rollback, all had begun with one history."""
+        return (one in intact) == (other in intact) or are_alike(before_meeting[one], before_meeting[other])
+
     def silent_differences():
         return [
             f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
             for one, other in combinations([node for node in nodes if node.up or node in diverged(nodes)], 2)
             if other.name not in one.rollback_detector.evidence.forked
             and not are_alike(one.ledger(), other.ledger())
-            and not (is_recent and are_alike(before_meeting[one], before_meeting[other]) and is_reported(one, other))
+            and not (were_alike(one, other) and is_reported(one, other))
         ]
 
     # A fork that closes a link is told on the next one, and the table comparer needs some rounds.
@@ -210,7 +215,9 @@ def is_reported(one, other):
 
 
 def have_forked(one, other):
-    """True if the two have committed different entries at some index, as far as their logs reach back."""
+    """True if their ledgers, or the committed entries that both logs still hold, show two histories."""
+    if not are_alike(one.ledger(), other.ledger()):
+        return True
     logs = one.replica.journal, other.replica.journal
     first = max(log.first_index for log in logs) + 1  # The first entry may be a placeholder.
     last = min(node.replica.engine.commit_index for node in (one, other))

@@ -20,6 +20,7 @@ SEEDS = {
     "a simulated process that was frozen never heard that its snapshot was installed": ("observers", 1938),
     "a simulated link outlived the root of its certificate": ("renewal", 235),
     "a leader had three voters campaign that asked for the leadership at once": ("half_broken", 1541),
+    "a fork was judged before the next receipt had brought its digests": ("rollback", 58621700),
     **{
         f"the followers of a slow leader split the vote twice ({seed})": ("half_broken", seed)
         for seed in (1100, 1508, 1586, 1650)
