@@ -6,14 +6,13 @@ import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
 from hashlib import sha256
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config import limits
 from raftcluster.config.blobs import parts_of, read_blob
-from raftcluster.config.machine import NAME, PIECES_FEATURE
+from raftcluster.config.machine import NAME
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
@@ -27,6 +26,12 @@ UPLOAD_STALL_SECONDS: Final = 10.0
 """An upload without a deadline fails when it has not advanced for this long."""
 HURRY_SECONDS: Final = 30.0
 """With less time until its caller's deadline, an upload goes as fast as it can."""
+FULL_LINE_SIGHTINGS: Final = 3
+"""A short line counts as thin once it has been seen full this often. A pause of a host looks the same, but once."""
+SIGHTING_SECONDS: Final = 2 * core_limits.PING_SECONDS
+"""The least time between two sightings, so that they do not rest on the same ping."""
+PIECES_FIELD: Final = "pieces"
+"""The field of the hello by which a node announces that it supports pieces."""
 FEATURE_SECONDS: Final = 3.0
 """An upload waits this long for the members to enable pieces. Otherwise it sends whole parts."""
 _REUSE_SECONDS: Final = 2.0
@@ -37,11 +42,15 @@ class Peers(NamedTuple):
     """What an upload needs of the other members. The defaults suit a node that has none."""
 
     distance: Callable[[], float] = lambda: 0.0
-    """Returns the round trip to the farthest linked member that is not an observer, in seconds."""
+    """Returns the present round trip to the farthest linked member that is not an observer, in seconds."""
+    least_distance: Callable[[], float] = lambda: 0.0
+    """Like `distance`, but by each line's least round trip, which neither a queue nor a pause of a host lengthens."""
     wait: Callable[[float], None] = lambda deadline: None
     """See `TickHost.wait_for_lines`."""
-    enable_feature: Callable[[str, float], None] = lambda name, deadline: None
-    """See `Members.enable_feature`."""
+    has_pieces: Callable[[], bool] = lambda: False
+    """Returns True if the cluster has enabled pieces."""
+    request_pieces: Callable[[float], None] = lambda deadline: None
+    """Enables pieces if all members support them. Raises as `Members.enable_feature` does."""
 
 
 class Upload:
@@ -53,8 +62,10 @@ class Upload:
         self._peers = peers
         self._end = end
         self._pace = UploadPace(limits.CONFIG_PART_BYTES)
-        self._is_distant = False
-        """This stays true once it is, because a short but thin line has a long round trip only while it is full."""
+        # How often a round trip was long. A short but thin line has a long one only while it is full.
+        self._sightings = 0
+        self._sighted_at = -math.inf
+        self._has_requested_pieces = False
 
     def replace_large(
         self, changes: Sequence[Sequence[Value]], packed: Mapping[int, bytes], taken: int
@@ -93,9 +104,10 @@ class Upload:
     def _send_part(self, digest: bytes, size: int, number: int, part: bytes) -> None:
         start = 0
         while start < len(part):
-            self._is_distant = self._is_distant or self._peers.distance() >= LAN_SECONDS
-            is_paced = self._is_distant and self._end - time.monotonic() > HURRY_SECONDS
-            stop = start + self._pace.size if is_paced and self._can_send_pieces else len(part)
+            self._watch_distance()
+            is_paced = self._sightings > 0 and self._end - time.monotonic() > HURRY_SECONDS
+            has_pieces = is_paced and self._enable_pieces()
+            stop = start + self._pace.size if has_pieces else len(part)
             piece = part[start:stop]
             began = time.monotonic()
             if len(piece) == len(part):
@@ -104,16 +116,24 @@ class Upload:
                 self._propose(["piece", digest, size, number, start, piece])
             if is_paced:
                 self._peers.wait(PEERS_SECONDS)
+            if has_pieces:
                 self._pace.on_step(len(piece), time.monotonic() - began)
             start = stop
 
-    @cached_property
-    def _can_send_pieces(self) -> bool:
-        try:
-            self._peers.enable_feature(PIECES_FEATURE, FEATURE_SECONDS)
-        except (Rejected, Unavailable, OutcomeUnknown):  # A member is down, or runs an earlier release.
-            return False
-        return True
+    def _watch_distance(self) -> None:
+        now = time.monotonic()
+        if now - self._sighted_at >= SIGHTING_SECONDS and self._peers.distance() >= LAN_SECONDS:
+            self._sightings += 1
+            self._sighted_at = now
+
+    def _enable_pieces(self) -> bool:
+        """Return True if pieces can be sent. They rule out a downgrade, so only firm evidence requests them."""
+        is_needed = self._sightings >= FULL_LINE_SIGHTINGS or self._peers.least_distance() >= LAN_SECONDS
+        if is_needed and not self._has_requested_pieces:
+            self._has_requested_pieces = True
+            with suppress(Rejected, Unavailable, OutcomeUnknown):  # A member has not answered in time.
+                self._peers.request_pieces(FEATURE_SECONDS)
+        return self._peers.has_pieces()
 
     def _propose(self, command: list[Value]) -> None:
         has_deadline = math.isfinite(self._end)

@@ -36,7 +36,10 @@ class Line(LocalHost):
         self.free_at = 0.0
         self.longest_queue = 0.0
         self.verbs: list[str] = []
-        self.requested: list[str] = []
+        self.requests = 0
+        self.has_pieces = False
+        self.long_until = 0.0
+        """Until this time the present round trip is measured as long."""
 
     def monotonic(self) -> float:
         return self.seconds
@@ -54,15 +57,21 @@ class Line(LocalHost):
     def wait(self, deadline: float) -> None:
         self.seconds = min(max(self.free_at, self.seconds) + self.round_trip, self.seconds + deadline)
 
-    def enable_feature(self, name: str, deadline: float) -> None:
-        self.requested.append(name)
+    def distance(self) -> float:
+        return 0.15 if self.seconds < self.long_until else self.round_trip
+
+    def request_pieces(self, deadline: float) -> None:
+        self.requests += 1
         if self.has_old_member:
             raise Rejected("a member lacks the feature")
+        self.has_pieces = True
 
 
 @contextmanager
 def config_on(line: Line) -> Iterator[Config]:
-    peers = uploads.Peers(lambda: line.round_trip, line.wait, line.enable_feature)
+    peers = uploads.Peers(
+        line.distance, lambda: line.round_trip, line.wait, lambda: line.has_pieces, line.request_pieces
+    )
     with pytest.MonkeyPatch.context() as patch, closing(Config(line, MemoryRows(), peers=peers)) as config:
         patch.setattr(api, "time", line)
         patch.setattr(uploads, "time", line)
@@ -85,7 +94,29 @@ def test_a_local_network_and_a_short_deadline_get_whole_parts(round_trip: float,
     with config_on(line) as config:
         config.set("table", VALUE, deadline=deadline)
     assert line.verbs == ["part"] * 6 + ["transact"]
-    assert line.requested == []
+    assert line.requests == 0
+
+
+@pytest.mark.parametrize("rate", [1e8, 100_000], ids=["quick", "slow"])
+def test_a_pause_of_a_host_on_a_local_network_requests_no_pieces(rate: float) -> None:
+    line = Line(rate, 0.0003)
+    line.long_until = 1.25  # The next ping corrects the measurement.
+    with config_on(line) as config:
+        config.set("table", VALUE)
+    assert line.verbs == ["part"] * 6 + ["transact"]
+    assert line.requests == 0
+
+
+def test_a_short_line_that_stays_full_gets_small_pieces() -> None:
+    line = Line(100_000, 0.0003)
+    line.long_until = float("inf")
+    with config_on(line) as config:
+        config.set("table", VALUE)
+        assert line.requests == 1
+        assert line.verbs.count("piece") > 8
+        line.longest_queue = 0.0
+        config.set("table", VALUE[::-1])
+    assert line.longest_queue < 0.35
 
 
 def test_beside_an_earlier_release_each_part_is_sent_once_however_slowly() -> None:
@@ -94,7 +125,7 @@ def test_beside_an_earlier_release_each_part_is_sent_once_however_slowly() -> No
     with config_on(line) as config:
         config.set("table", VALUE)
     assert line.verbs == ["part"] * 6 + ["transact"]
-    assert len(line.requested) == 1
+    assert line.requests == 1
 
 
 @pytest.mark.parametrize(("rate", "deadline", "seconds"), [(1, None, 10), (10_000, 40, 40)])

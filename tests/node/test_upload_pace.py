@@ -64,18 +64,19 @@ def frozen(node: Node) -> Iterator[None]:
     assert not has_timed_out.is_set(), f"the call has waited for {node.name}"
 
 
-def move_away(monkeypatch: pytest.MonkeyPatch, node: Node, *far: Node) -> None:
-    """Let `node` measure 30 ms to the `far` members."""
+def alter_links(monkeypatch: pytest.MonkeyPatch, node: Node, *members: Node, **fields: object) -> None:
+    """Let `node` see these fields in its links to the `members`."""
     links = node.mesh.links
-    ids = {each.id for each in far}
+    ids = {each.id for each in members}
 
-    def measured():
-        return {
-            peer: replace(link, distance=0.03, line_round_trip=0.03) if peer in ids else link
-            for peer, link in links().items()
-        }
+    def altered():
+        return {peer: replace(link, **fields) if peer in ids else link for peer, link in links().items()}
 
-    monkeypatch.setattr(node.mesh, "links", measured)
+    monkeypatch.setattr(node.mesh, "links", altered)
+
+
+def move_away(monkeypatch: pytest.MonkeyPatch, node: Node, *far: Node) -> None:
+    alter_links(monkeypatch, node, *far, distance=0.03, line_round_trip=0.03)
 
 
 def leader_and_follower(cluster: Cluster) -> tuple[Node, Node]:
@@ -121,6 +122,19 @@ def test_nothing_waits_for_a_distant_observer(
         load_list(leader, tmp_path)
         leader._runtime.wait_for_peers(FOREVER)
     assert PIECES_FEATURE not in requested
+
+
+@pytest.mark.parametrize("cause", ["pause", "earlier release"])
+def test_pieces_are_not_requested_by_accident(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+    leader, follower = leader_and_follower(cluster)
+    if cause == "pause":
+        alter_links(monkeypatch, leader, follower, line_round_trip=0.15)
+    else:
+        move_away(monkeypatch, leader, follower)
+        alter_links(monkeypatch, leader, follower, hello={"product": leader.mesh.links()[follower.id].hello["product"]})
+    requested = note_requests(monkeypatch, leader)
+    upload(leader)
+    assert requested == []
 
 
 def test_an_upload_at_a_distant_observer_travels_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
