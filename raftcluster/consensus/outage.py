@@ -1,5 +1,6 @@
 """Watches for outages, which are times in which a node has no leader that commits, or is far behind that leader.
 
+A node that refuses its own operations (`Replica.suspend`) is in an outage as well, because its callers fare the same.
 The watch only reads the replica, and has no part in consensus.
 """
 
@@ -60,6 +61,9 @@ class OutageWatch:
     def update(self, replica: Replica, now: float) -> None:
         """Begin, change or end the outage. Call this after `replica` has been given the messages that have arrived."""
         if self.current is None and now - self._led_at < limits.UPKEEP_SECONDS:
+            return
+        if replica.is_suspended:
+            self.current = Outage(self._led_at, can_elect=False)
             return
         behind_since = self._lag.behind_since(replica, now)
         if behind_since is not None:

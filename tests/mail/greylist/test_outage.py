@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -108,6 +109,47 @@ def test_the_first_check_leaves_time_for_a_slow_disk(site: OutageHost) -> None:
     assert site.waits[0] <= 30 - LOCAL_DECISION_SECONDS
 
 
+def explain(site: OutageHost, number: int) -> dict[str, Any]:
+    return site.greylist.explain("192.0.2.7", "a@example.net", f"r{number}@example.org")
+
+
+@pytest.mark.parametrize("setting", ["pass", "defer", "local"])
+def test_explain_gives_the_answer_of_a_check_and_names_the_outage(site: OutageHost, setting: str) -> None:
+    site.greylist.configure({"on_unavailable": setting})
+    site.check(0)
+    site.now += 200_000
+    assert site.check(0).reason == "waited"
+    site.decides, site.outage = False, Outage(time.monotonic() - 20, False)
+    for number in (0, 1, 1):  # a known triplet, a new one, and its early retry
+        site.now += 1_000
+        said = explain(site, number)
+        verdict = site.check(number)
+        assert (said["action"], said["rule"], said["reply"]) == (verdict.action, verdict.reason, verdict.text)
+        assert f"no quorum, so on_unavailable={setting} applies" in said["text"]
+    site.decides, site.outage = True, None
+    said = explain(site, 0)
+    assert said["rule"] == "known" and "quorum" not in said["text"]
+
+
+def test_explain_ignores_an_outage_that_does_not_affect_the_mail(site: OutageHost) -> None:
+    site.greylist.configure({"on_unavailable": "defer"})
+    site.outage = Outage(time.monotonic() - 20, False)
+    exempt = site.greylist.explain("192.0.2.7", "a@example.net", "postmaster@example.org")
+    assert exempt["rule"] == "role" and "quorum" not in exempt["text"]
+    site.greylist.configure({"replicate": False})
+    unshared = explain(site, 0)
+    assert unshared["rule"] == "new" and "quorum" not in unshared["text"]
+
+
+@pytest.mark.parametrize(("looks", "rule"), [(3, "new"), (1_000, "unavailable")])
+def test_explain_waits_for_an_election_but_not_forever(looks: int, rule: str) -> None:
+    outages = iter([Outage(time.monotonic(), True)] * looks)
+    with closing(
+        Greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
+    ) as greylist:
+        assert greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["rule"] == rule
+
+
 def follower(election: Any, linked: set[str]) -> Any:
     """Return what the watch reads of a replica that has applied all five entries."""
     return SimpleNamespace(
@@ -115,6 +157,7 @@ def follower(election: Any, linked: set[str]) -> Any:
         engine=SimpleNamespace(is_leader=False, commit_index=5, applied=5, timeouts=derive(Timing(), 3, {}, 0.0)),
         health="ok",
         is_fetching=False,
+        is_suspended=False,
         guard=SimpleNamespace(election=election, linked=linked, leader_commit_index=5),
         journal=SimpleNamespace(voters=lambda: frozenset("abc"), last=(b"", 5, 1)),
     )
@@ -137,6 +180,17 @@ def test_a_follower_is_in_an_outage_while_it_is_far_behind_and_not_while_it_trai
     assert at(15, 20_000, 30_100) == (9, False)
     assert at(20, 30_100, 30_200) == (15, False)
     assert at(20.1, 30_200, 30_205) is None
+
+
+def test_a_node_is_in_an_outage_while_it_refuses_its_own_operations() -> None:
+    replica = follower(SimpleNamespace(leader_heard_at=1.0), {"b", "c"})
+    watch = OutageWatch(0.0)
+    replica.is_suspended = True
+    watch.update(replica, 1.0)
+    assert watch.current == (0.0, False)
+    replica.is_suspended = False
+    watch.update(replica, 1.1)
+    assert watch.current is None
 
 
 def test_an_outage_follows_the_leader_and_the_links() -> None:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.internal.feature_gate import FeatureGate
-from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.host import Consistency, Host, Outage
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.exempt.built_in import UNSUSPICIOUS, suspicion
 from raftcluster.mail.greylist.explain.dry_run import DryRun
-from raftcluster.mail.greylist.explain.explanation import as_exempt, explain
+from raftcluster.mail.greylist.explain.explanation import as_exempt, as_undecided, explain
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.index import ALLOWED, SILENT
 from raftcluster.mail.greylist.local.clock import LocalClock
@@ -33,6 +35,10 @@ from raftcluster.mail.greylist.stages.stage1_screen import Screen, valid_recipie
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.verdicts import Verdicts
 
+_ELECTION_SECONDS: Final = 1.0
+"""Maximum wait for an election in progress. It is half of a call's default deadline, so callers do not time out."""
+_POLL_SECONDS: Final = 0.01
+
 
 @dataclass(frozen=True, kw_only=True)
 class Explainer:
@@ -50,7 +56,8 @@ class Explainer:
     local: LocalDecisions | None
     clock: LocalClock
     troubles: Callable[[], Mapping[str, str]]
-    """This returns the texts of the alarms about DNS."""
+    """Returns the texts of the alarms about DNS."""
+    outage: Callable[[], Outage | None]
 
     def explain(self, mail: Mail, consistency: Consistency) -> dict[str, Value]:
         """Return the result of `Greylist.explain`."""
@@ -59,7 +66,8 @@ class Explainer:
         self.allowed_clients.refresh()
         valid_recipient(mail)
         ruling = self.lists.ruling(*mail[:4], current.opted_in_only, consistency)
-        read = partial(self._read_records, consistency)
+        is_cut_off = current.replicate and self._is_cut_off()
+        read = partial(self._read_records, consistency, is_cut_off)
         dry_run = DryRun(self.screen, self.packer, self.dns, read)
         outcome = dry_run.run(current, mail)
         if isinstance(outcome, str):
@@ -78,10 +86,21 @@ class Explainer:
             explanation["text"] += f"; not exempt: {remark}"
         if not dry_run.is_exempt_at_once or outcome == UNSUSPICIOUS:
             explanation["text"] = "; ".join((explanation["text"], *self.troubles().values()))
+        if is_cut_off and not isinstance(outcome, str):
+            explanation["text"] += f"; this host has no quorum, so on_unavailable={settings.on_unavailable} applies"
         lists = SILENT if ruling.rule == ALLOWED and explanation["rule"] != ALLOWED else ruling.rule
         is_deferred = explanation["action"] != PASS
         reply = to_reply(settings.text, explanation["seconds_left"], mail.recipient) if is_deferred else ""
         return {**explanation, "lists": lists, "spf": facts.spf.result, "reply": reply}
+
+    def _is_cut_off(self) -> bool:
+        """Return True if the cluster would not decide a check now. Like a check, this waits for an election."""
+        for _ in range(round(_ELECTION_SECONDS / _POLL_SECONDS)):
+            outage = self.outage()
+            if outage is None or not outage.can_elect:
+                return outage is not None
+            time.sleep(_POLL_SECONDS)
+        return True
 
     def _facts_behind(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
         """Return what DNS says about a deferred mail whose check needs no look-up, because its SPF result is known."""
@@ -90,9 +109,10 @@ class Explainer:
         question = self.dns.question_after_deferral(settings, mail)
         return DnsFacts() if question is None else self.dns.facts(question)
 
-    def _read_records(self, consistency: Consistency, request: CheckRequest) -> dict[str, Value]:
-        """Return the explanation that follows from the records alone."""
+    def _read_records(self, consistency: Consistency, is_cut_off: bool, request: CheckRequest) -> dict[str, Value]:
+        """Return the explanation that follows from the records, or from `on_unavailable` if the node `is_cut_off`."""
         current = request.current
+        is_alone = not current.replicate or (is_cut_off and current.settings.on_unavailable == "local")
         own = Own()
         if self.local is not None:
             self.local.find_allowed_network(request)
@@ -100,11 +120,12 @@ class Explainer:
 
         def read(tables: ReadTables, cluster_time: int) -> dict[str, Value]:
             now = self.clock.read(cluster_time).now
-            if not current.replicate:
-                return explain(request, own, tables, now)
+            if is_alone:
+                return explain(request, own, tables, now, is_alone=True)
             if not self.gate.is_hidden("greylist rule", "training-window"):
                 tables = with_training_window(tables, now, current)
-            return explain(request, Own(), tables, now)
+            explanation = explain(request, Own(), tables, now, is_alone=False)
+            return as_undecided(explanation, current.settings) if is_cut_off else explanation
 
         explanation = self.host.query(NAME, read, consistency=consistency)
         explanation["degraded_here"] = self.verdicts.degraded_of(request.key)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftcluster.codec import Value
+from raftcluster.errors import Unavailable
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.exempt.built_in import EXPLANATIONS
 from raftcluster.mail.greylist.inherited.records import INHERITED, read_inherited
@@ -13,9 +14,11 @@ from raftcluster.mail.greylist.local.records import Own, living_client, living_r
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
 from raftcluster.mail.greylist.machine.record import node_text
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, decide
+from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
 from raftcluster.mail.greylist.records.wait_states import ENDED
 from raftcluster.mail.greylist.request import CheckRequest
+from raftcluster.mail.greylist.verdict import undecided
 
 _EXEMPTIONS: Final = {
     **EXPLANATIONS,
@@ -31,11 +34,27 @@ def as_exempt(explanation: dict[str, Value], reason: str) -> dict[str, Value]:
     return {**explanation, **verdict, "passes_at_ms": explanation["cluster_time_ms"]}
 
 
-def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> dict[str, Value]:
+def as_undecided(explanation: dict[str, Value], settings: Settings) -> dict[str, Value]:
+    """Return the explanation for a mail that the cluster cannot decide, given the one that its records would give."""
+    if explanation["rule"] == INHERITED.reason:  # Each node looks these records up by itself.
+        return explanation
+    verdict = undecided(settings.without_cluster(), Unavailable.code, settings.delay, settings.text, b"")
+    by_records = f"{explanation['action']} ({explanation['rule']}: {explanation['text']})"
+    return {
+        **explanation,
+        "action": verdict.action,
+        "rule": verdict.reason,
+        "text": f"the cluster cannot decide; with a quorum the answer would be {by_records}",
+        "seconds_left": verdict.seconds_left,
+        "passes_at_ms": explanation["cluster_time_ms"] + 1000 * verdict.seconds_left,
+    }
+
+
+def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is_alone: bool) -> dict[str, Value]:
     """Explain the verdict that the records give a request at `now`. Call this inside a `Host.query`.
 
-    `own` has the node's own records, if it decides by them. In the result, keys that end in `_ms` are cluster time, and
-    keys that end in `_seconds` are durations.
+    `is_alone` is True if the node decides without the cluster, and `own` then has its own records. In the result, keys
+    that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
     """
     current = request.current
     settings = current.settings
@@ -81,7 +100,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int) -> di
         left = 0
         rule = INHERITED.reason
         text = "no wait: the previous greylister knew it"
-    elif (request.hinted if current.replicate else request.may_be_allowed) and known is not None and is_allowed:
+    elif (request.may_be_allowed if is_alone else request.hinted) and known is not None and is_allowed:
         action = PASS
         left = 0
         rule = "client"

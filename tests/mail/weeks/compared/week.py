@@ -250,7 +250,7 @@ class Week:
         with self._name_server([sender for sender, _ in sent]):
             said = [self._explain(greylist, mail) if chance.random() < explained else None for _, mail in sent]
             for (sender, mail), explanation in list(zip(sent, said, strict=True)):
-                if explanation and _can_repeat(sender, mail, explanation) and chance.random() < 0.25:
+                if explanation and self._can_repeat(sender, mail, explanation) and chance.random() < 0.25:
                     # A command without a request id may overtake one that has one, so the two are not mixed.
                     instance = mail.instance and f"i.{next(self._instances)}"
                     # Without a quorum, the error for two equal ids depends on whether they have waited together.
@@ -266,6 +266,14 @@ class Week:
         self._note(f"{who}{way} {mails!a}", verdicts)
         if isinstance(verdicts, list):
             self._conclude(sent, said, [each for place, each in enumerate(verdicts) if place != flawed])
+
+    def _can_repeat(self, sender: Sender, mail: Mail, said: dict[str, Any]) -> bool:
+        """Return False if a repeat in the same list would race with a second command that the mail itself causes."""
+        if sender.is_slow or _is_judged_by_helo(mail):
+            return False
+        if not self._site.has_quorum(self._at):  # The versions explain differently then, but must play alike.
+            return "spf-none" in sender.domain and "inherited" not in self._settings
+        return not (said["spf"] == "pass" or "forged" in said["text"] or said["rule"] == "inherited")
 
     def _ask_policy(self, explained: float = EXPLAINED) -> None:
         chance = self._chance
@@ -316,14 +324,15 @@ class Week:
 
     def _explain(self, greylist: Any, mail: Mail) -> dict[str, Any]:
         said = self._site.explanation(greylist, mail)
-        self._note(f"explain {mail!a}", said)
+        # The release ignores an outage in its explanations. Those of the checkout are held against its verdicts.
+        self._note(f"explain {mail!a}", said if self._site.has_quorum(self._at) else None)
         return said
 
     def _conclude(self, sent: list[tuple[Sender, Mail]], said: list[Any], answers: list[Any]) -> None:
         """Hold each answer against its explanation, and note which mail has to come again."""
         for (sender, mail), explanation, answer in zip(sent, said, answers, strict=True):
             is_policy = isinstance(answer, str)
-            if explanation and self._is_foretold(mail, answer) and not _agrees(explanation, answer):
+            if explanation and _can_be_explained(mail) and not _agrees(explanation, answer):
                 foretold = {name: explanation.get(name) for name in ("action", "rule", "seconds_left", "reply")}
                 self._steps[-1]["broken"].append(f"explain said {foretold!a} about {mail!a}, which got {answer!a}")
             if answer.startswith("DEFER") if is_policy else answer.get("seconds_left"):
@@ -333,12 +342,6 @@ class Week:
                 self._transactions.append((self._at, sender, mail))
         if "inherited" in self._settings or any(sender.is_slow for sender, _ in sent):
             self._site.await_own_work(self._at)
-
-    def _is_foretold(self, mail: Mail, answer: Any) -> bool:
-        """Return False if the check has had an argument that `explain` lacks, or the cluster has failed it."""
-        if mail.authenticated or mail.spf_pass or _is_judged_by_helo(mail):
-            return False
-        return self._site.has_quorum(self._at) if isinstance(answer, str) else not answer.get("degraded")
 
     def _write_out(self) -> None:
         """Have local users write to some senders, who become correspondents."""
@@ -507,10 +510,9 @@ def _as_policy_reads(mail: Mail) -> Mail:
     return mail._replace(sender=mail.sender.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace"))
 
 
-def _can_repeat(sender: Sender, mail: Mail, said: dict[str, Any]) -> bool:
-    """Return False if a repeat in the same list would race with a second command that the mail itself causes."""
-    may_go_round = said["spf"] == "pass" or "forged" in said["text"] or _is_judged_by_helo(mail)
-    return not (may_go_round or sender.is_slow or said["rule"] == "inherited")
+def _can_be_explained(mail: Mail) -> bool:
+    """Return False if the check has had an argument that `explain` lacks."""
+    return not (mail.authenticated or mail.spf_pass or _is_judged_by_helo(mail))
 
 
 def _is_judged_by_helo(mail: Mail) -> bool:
