@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.internal.background import Background
+from raftcluster.internal.duty_cycle import rest_after
 from raftcluster.internal.jobs import Job
 from raftcluster.internal.supervision import Supervision
 from raftcluster.mail.maillog import files
@@ -53,6 +54,10 @@ STEADY_SECONDS: Final = 5.0
 """A connection works after this time; some receivers refuse it only after the handshake."""
 ALARM_SECONDS: Final = 60.0
 """The destination may be away or busy for this long without an alarm, as for a restart."""
+_BACKLOG_SHARE: Final = 1 / 2
+"""Share of the time that the export of a backlog may take."""
+_LONGEST_REST_SECONDS: Final = 0.15
+"""Upper bound on the pause after a group. A slower group has mostly waited for the receiver, which costs nothing."""
 
 
 def _not_exported(settings: MailLogSettings) -> str:
@@ -227,7 +232,8 @@ class Exporter(Background):
             if entries := [entry for line in group if (entry := parse(line)) is not None]:
                 self._send(target, entries)
             if len(lines) > 2 * MAILLOG_EXPORT_GROUP:  # a backlog
-                self._closed.wait(max(time.monotonic() - began, target.least_pause))
+                rest = rest_after(time.monotonic() - began, _BACKLOG_SHARE, _LONGEST_REST_SECONDS)
+                self._closed.wait(max(rest, target.least_pause))
         if not self._changed.is_set():
             self._sent = max(self._sent, last)
         return bool(lines)

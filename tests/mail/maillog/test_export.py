@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -219,6 +220,26 @@ def test_a_blocked_receiver_is_shown_and_waited_for(sender: Sender, transport: S
         last = sender.log.status()["last"]
         eventually(lambda: receiver.sequences()[-1:] == [last])
         assert receiver.sequences() == list(range(1, int(str(last)) + 1))
+
+
+def test_the_export_resumes_at_once_after_a_long_stall(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+    stalled_seconds = 0.0
+    send = target.SyslogReceiver.send
+
+    def stall_for_an_hour(self: target.SyslogReceiver, *given: Any) -> int:
+        nonlocal stalled_seconds
+        stalled_seconds = 3_600.0
+        return send(self, *given)
+
+    monkeypatch.setattr(target.SyslogReceiver, "send", stall_for_an_hour)
+    clock = SimpleNamespace(time=time.time, monotonic=lambda: time.monotonic() + stalled_seconds)
+    monkeypatch.setattr(exporter, "time", clock)
+    (port,) = free_ports(1)
+    sender.set(export=f"tcp://127.0.0.1:{port}")
+    backlog = 10 * exporter.MAILLOG_EXPORT_GROUP
+    sender.decide(backlog)
+    with StreamReceiver(port) as receiver:
+        eventually(lambda: receiver.sequences() == list(range(1, backlog + 1)))
 
 
 def test_unread_entries_are_repeated_after_a_receivers_crash(sender: Sender) -> None:
