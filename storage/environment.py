@@ -29,8 +29,8 @@ from raftcluster.internal import limits
 from raftcluster.internal.file_status import exists
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
+from raftcluster.storage.pages import find_damage, is_truncated
 from raftcluster.storage.read_ahead import ReadAhead
-from raftcluster.storage.truncation import is_truncated
 
 if TYPE_CHECKING:
     from lmdb import _Database
@@ -256,6 +256,9 @@ def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]
     _check_regular(file)
     if not exists(file) or not file.stat().st_size:
         return {}
+    # Without keys, LMDB reads no page of the database, which may then be large.
+    if damage := find_damage(file, database if keys else None):
+        raise disk.corrupt(path, f"{DATA} is damaged: {damage}")
     try:
         # LMDB enlarges a map that is too small to the size of the data.
         with lmdb.open(str(path), map_size=limits.MIB, readonly=True, lock=False, readahead=False, max_dbs=1) as env:
@@ -283,7 +286,7 @@ def _check_regular(file: Path) -> None:
 def _extend_short_file(file: Path, env: lmdb.Environment) -> None:
     """Extend a file that lacks its last pages with zeros, which LMDB recognises as corrupt if it reads them.
 
-    Reading the map beyond the end of the file would raise SIGBUS. `truncation.py` says why a healthy file may be short.
+    Reading the map beyond the end of the file would raise SIGBUS. `is_truncated` says why a healthy file may be short.
     """
     size = _file_bytes(env)
     if file.stat().st_size < size:
