@@ -31,7 +31,8 @@ def verify(ctx: click.Context, within: float | None, offline: bool, app: str | N
 
     The exit code is 0 if everything is equal and intact. It is 14 if the command finds a difference or damage, which it
     names. It is 5 if the command finds neither, but a member did not answer or there is no quorum. With --offline
-    it is 8 if a file is missing or so damaged that the node refuses to start.
+    it is 8 if a file is missing or so damaged that the node refuses to start. A copy without private keys is checked
+    all the same, with a warning.
 
     You need --app only together with --offline, because a running node has already loaded its program.
     """

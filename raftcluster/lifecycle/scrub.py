@@ -5,6 +5,7 @@ Programs never pass the parameter `load_mail`, because `raftcluster.assembly.ope
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -19,7 +20,7 @@ from raftcluster.internal.limits import SCAN_ROWS
 from raftcluster.internal.machine_parts import NUMBER
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.offline import check_finished, replay
-from raftcluster.lifecycle.examination import DirectoryReport, examine
+from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import refuse_damaged
@@ -34,6 +35,8 @@ from raftcluster.verification.answer import Answer, Trouble
 from raftcluster.verification.report import NodeFinding, VerificationReport, compare_tables
 from raftcluster.verification.table_checker import check_image, inspectors
 
+log = logging.getLogger("raftcluster.scrub")
+
 
 def scrub(
     load_mail: LoadMail,
@@ -47,6 +50,8 @@ def scrub(
     This checks the log's checksums and the chain of configuration changes, and has each state machine inspect its rows.
     Any thread may call it. It takes about a second for a million rows.
 
+    `path` may be a copy from which the private keys were left out. A warning then says that no node can start from it.
+
     Args:
         path: The data directory.
         machines, extensions: What the program passes to `Node.open`. If both are empty, the report lists the program's
@@ -58,7 +63,7 @@ def scrub(
 
     Raises:
         StorageRefusal: `path` is not a data directory, or a node uses it.
-        StorageFailed: A file is missing or damaged, so that `Node.open` raises the same error.
+        StorageFailed: Another file is missing or damaged, so that `Node.open` raises the same error.
         DataVersion: The data needs other state machines, or a later version of the library.
     """
     with ExitStack() as stack:
@@ -67,7 +72,14 @@ def scrub(
         node = directory.read_node()
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail(node), extensions))
         examination = examine(directory)
-        refuse_damaged(directory, node, examination, has_app=bool(machines or extensions))
+        if _lacks_only_keys(directory, examination):
+            log.warning(
+                "no node can start from this directory, because it has no private key (%s). That is fine for a copy; "
+                "otherwise run raftcluster status for the next step",
+                next(iter(examination.faults.values())).message,
+            )
+        else:
+            refuse_damaged(directory, node, examination, has_app=bool(machines or extensions))
         entries = len(examination.log.image.entries)
         store = stack.enter_context(closing(LmdbTableStore(directory.tables)))
         snapshot = store.snapshot()
@@ -110,6 +122,15 @@ def verify_config(path: str | os.PathLike[str]) -> Proof:
                 applier = replay(MachineSet((), ()), store, examination.anchor, tail, migrate=False)
                 proof = _prove(applier.tables(NAME))
             return proof
+
+
+def _lacks_only_keys(directory: DataDirectory, examination: DirectoryReport) -> bool:
+    """Return True if the only fault is that the directory has no private key at all, as is usual for a copy."""
+    return (
+        set(examination.faults) in ({Part.TRUST}, {Part.CERTIFICATES})
+        and all(isinstance(fault.__cause__, FileNotFoundError) for fault in examination.faults.values())
+        and not any((directory.path / Part.CERTIFICATES).glob("*/node.key"))
+    )
 
 
 def _committed_tail(examination: DirectoryReport, node: Mapping[str, Any]) -> list[Entry]:

@@ -27,6 +27,7 @@ import pytest
 from raftcluster import Node, RaftclusterError, Service
 from raftcluster.consensus.ports import Bounds
 from raftcluster.internal import limits
+from raftcluster.lifecycle import scrub
 from raftcluster.status import AlternativeRow, CommandRow, NextStep
 from raftcluster.testing.cluster import SETTINGS
 from tests.support.clusters import Cluster
@@ -205,7 +206,10 @@ class Trial:
         before = _content(self.path)
         step = self.step(self.victim)
         assert _content(self.path) == before, "status has changed the directory"
-        verified = run(self.path, "verify", "--offline")
+        # Outside pytest, a warning of the library goes to stderr because no handler is installed.
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(scrub.log, "propagate", False)
+            verified = run(self.path, "verify", "--offline")
         preview = self.ask(self.victim, "recover", "--preview")
         try:
             self.start(self.victim)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from raftcluster.errors import MissingPrivilege
+from raftcluster.errors import MissingPrivilege, StorageFailed
 from raftcluster.lifecycle.examination import examine
 from raftcluster.storage.directory import DataDirectory
 from tests.lifecycle.damage import ALL, FULL, Case, Trial, build
@@ -57,6 +57,27 @@ def test_the_configuration_is_verified_beyond_the_checkpoint_after_a_crash(templ
     proof = raftcluster.verify_config(templates(1) / "killed/node0")
     assert proof.last == ALL
     assert proof == raftcluster.verify_config(templates(1) / "stopped/node0")
+
+
+@pytest.mark.parametrize("omitted", ["certificates", "*.key"])
+def test_a_copy_without_keys_is_verified(omitted: str, templates: Templates, tmp_path: Path, caplog) -> None:
+    original = templates(1) / "stopped/node0"
+    copy = shutil.copytree(original, tmp_path / "copy", ignore=shutil.ignore_patterns(omitted))
+    report = raftcluster.scrub(copy)
+    assert report.verdict == "sound"
+    assert report.tables == raftcluster.scrub(original).tables
+    (warning,) = caplog.messages
+    assert "no private key" in warning and "recover" not in warning
+    shutil.rmtree(copy / "log")
+    with pytest.raises(StorageFailed, match="log"):
+        raftcluster.scrub(copy)
+
+
+@pytest.mark.parametrize("omitted", ["trust.json", "node.pem", "root.pem"])
+def test_a_directory_with_keys_needs_its_certificates(omitted: str, templates: Templates, tmp_path: Path) -> None:
+    copy = shutil.copytree(templates(1) / "stopped/node0", tmp_path / "copy", ignore=shutil.ignore_patterns(omitted))
+    with pytest.raises(StorageFailed, match=omitted):
+        raftcluster.scrub(copy)
 
 
 @pytest.mark.parametrize("name", ["node.key", "node.pem", "root.pem", "trust.json", "machines.json"])
