@@ -145,6 +145,18 @@ def test_the_last_node_announces_without_a_quorum():
     assert world.run(30) == [f"-{each}" for each in alarms]
 
 
+@pytest.mark.parametrize("returning", ["", "a", "ab"])
+def test_a_restart_ends_no_quorum_only_if_a_majority_is_back(returning):
+    world = World()
+    world.up = {"c"}
+    world.run(10)
+    for node in (*returning, "c"):
+        world.start(node)
+    for step in range(30):
+        world.run(0.5)
+        assert (("no-quorum", "") in world.trackers["c"].shown) == (not returning), step
+
+
 def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_down():
     world = World()
     world.up.remove("b")

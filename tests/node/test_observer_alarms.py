@@ -65,6 +65,18 @@ def test_all_observers_down_are_one_warning_that_a_voter_announces(world: World)
     assert world.announcers == {"mx1"}
 
 
+def test_a_restart_does_not_end_the_warning_about_observers_that_are_down(world: World) -> None:
+    world.up.remove("app7")
+    world.run(10)
+    stored = world.trackers["mx2"].ledger.changes.values()
+    world.trackers["mx2"] = AlarmTracker("mx2", "mx2", world.now, has_command=True, stored=stored)
+    for _ in range(10):
+        assert world.run(1) == []
+        assert world.shown("mx2") == ["warning observers-down"]
+    world.up.add("app7")
+    assert world.run(4) == ["-observers-down"]
+
+
 def test_a_critical_alarm_of_observers_is_critical_only_there(world: World) -> None:
     world.faults = {name: {"troubles": {"storage": "full"}} for name in OBSERVERS}
     assert world.run(8) == ["+observers-storage"]

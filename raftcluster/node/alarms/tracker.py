@@ -198,7 +198,8 @@ class AlarmTracker:
         known_reports = [*overdue_reports, *reports.values()]
         everywhere = [ClusterAlarm(*row) for report in known_reports for row in report.alarms] + derived
         silent = peers - reports.keys() - set(sample.older)
-        self.alarms = self._undecided(sample, silent) | {each.key: each for each in everywhere}
+        awaited = silent - unheard
+        self.alarms = self._undecided(sample, silent, awaited) | {each.key: each for each in everywhere}
         self.shown = join_observers(self.alarms.values(), other_observers)
 
         # Announce only if all reports agree, and no peer's first report is still awaited.
@@ -208,7 +209,6 @@ class AlarmTracker:
         reports[self._me] = self.report
         votes = {(each.announcer, each.digest) for each in reports.values() if each.announcer}
         is_chosen = votes == {(self._me, self.ledger.digest)}
-        awaited = silent - unheard
         if not is_chosen or awaited:
             return []
         return self._announce(join_observers(self.alarms.values(), observers))
@@ -314,15 +314,26 @@ class AlarmTracker:
             losses.append(self._now)
         return len(losses)
 
-    def _undecided(self, sample: NodeSample, silent: set[str]) -> dict[Key, ClusterAlarm]:
-        """Return the alarms whose end this node cannot see at present. `silent` are the peers without a report."""
+    def _undecided(self, sample: NodeSample, silent: set[str], awaited: set[str]) -> dict[Key, ClusterAlarm]:
+        """Return the alarms whose end this node cannot see at present.
+
+        `silent` are the peers without a report. Those among them that do not count as down yet, as just after this
+        node's start, are `awaited`.
+        """
         silent_names = {sample.names[each] for each in silent}
         is_joining = not sample.names
+        # An alarm about the whole cluster has no subject, so its code tells whose reports it depends on.
+        absent = (silent & sample.unlinked) - self.reached
+        may_lack_quorum = bool(awaited) and conditions.spare_voters(sample, {*absent, *self.full}) < 0
+        awaits_observer = not awaited.isdisjoint(sample.observers)
         announced = self.ledger.raised()
         undecided = {}
         for key, alarm in (announced | self.alarms).items():
             needs_leader = alarm.code == "clock" and sample.leader is None
-            if alarm.subject in silent_names or needs_leader or (is_joining and key in announced):
+            needs_voters = alarm.code == "no-quorum" and may_lack_quorum
+            needs_observers = alarm.code.startswith("observers-") and awaits_observer
+            needs_others = needs_leader or needs_voters or needs_observers
+            if alarm.subject in silent_names or needs_others or (is_joining and key in announced):
                 undecided[key] = alarm
         return undecided
 
