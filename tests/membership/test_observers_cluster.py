@@ -72,6 +72,18 @@ def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tm
         assert counted(web) == 3
 
 
+def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
+        first = cluster.nodes[0]
+        sampler = first._monitor._sampler
+        # The link stays, but no port is forwarded at the address that the other members now dial.
+        first.members.move("web1", "127.0.0.1", free_ports(1)[0])
+        eventually(lambda: sampler.try_stream(web.id) or web.id in sampler._mesh.failed_streams())
+        assert sampler.sample().failed_streams == {}
+        assert role_set(first, "web1", "voter") == "voter"
+        eventually(lambda: web.id in sampler.sample().failed_streams)
+
+
 def test_the_only_former_voter_can_be_demoted_before_the_chain_names_the_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

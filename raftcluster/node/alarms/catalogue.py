@@ -268,7 +268,7 @@ _NETWORK: Final = (
             * They have a link, but one of them cannot open a further connection, as for held mail, a snapshot or a
               status. The text names the address and the port that it dials, the addresses from which it does so, and
               the error. The node finds this when it first needs such a connection, and then tries again every few
-              seconds. Connections to an arbiter do not count, because it may be [behind
+              seconds. Connections to an arbiter or an observer do not count, because it may be [behind
               NAT](network.md#without-a-forwarded-port).
             """,
         remedy="""

@@ -172,7 +172,7 @@ class NodeSampler:
             away=away,
             endorsers=frozenset(view.head.content().voters if view.head else ()),
             refusals=self._refusals(standings),
-            failed_streams=self._failed_streams(),
+            failed_streams=self._failed_streams(observers),
             standings=standings,
             prevailing=self._membership.prevailing(),
             outsiders=self._membership.outsiders(),
@@ -195,9 +195,9 @@ class NodeSampler:
         renewed = {member: each for member, each in answers.items() if each not in same_cluster}
         return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
 
-    def _failed_streams(self) -> dict[str, str]:
-        """Return why new connections to linked peers fail. An arbiter need not accept any, as behind NAT."""
-        needed = {peer for peer, link in self._mesh.links().items() if not link.hello.get(ARBITER)}
+    def _failed_streams(self, observers: Collection[str]) -> dict[str, str]:
+        """Return why new connections to linked peers fail. Arbiters and observers may be behind NAT and accept none."""
+        needed = {peer for peer, link in self._mesh.links().items() if not link.hello.get(ARBITER)} - {*observers}
         return {peer: failure for peer, failure in self._mesh.failed_streams().items() if peer in needed}
 
     def _refusals(self, standings: Mapping[str, MemberStanding]) -> dict[str, str]:
