@@ -109,7 +109,7 @@ class GreylistExtension(Extension, Rewindable):
             on_unanswered=self.activity.add_unanswered,
         )
         self._parts.callback(self.greylist.close)
-        self.probe = CheckProbe(host, self.greylist, self.activity)
+        self.probe = CheckProbe(host, self.greylist, self.activity, host.outage)
         self._parts.callback(self.probe.close)
         self._first_settings = FirstSettings(self.greylist, context.node.facts)
         self._parts.callback(self._first_settings.close)

@@ -16,7 +16,7 @@ from raftcluster.codec import Value
 from raftcluster.extension import CheckCounts
 from raftcluster.internal import limits
 from raftcluster.internal.background import UNTIL_WOKEN, Background
-from raftcluster.internal.host import Errors, Host, submit_many
+from raftcluster.internal.host import Errors, Host, Outage, submit_many
 from raftcluster.internal.jobs import PROBE_SECONDS
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
@@ -28,15 +28,16 @@ log = logging.getLogger("raftcluster.greylist")
 SUCCESSES: Final = 3
 """After a failed probe, probing goes on until this many in a row have succeeded."""
 _NO_CHANGE: Final[Value] = ["merge", []]
-"""Takes the same path through the log as a check, and changes no record."""
+"""Takes the same path through the log as a check. It is rejected only when it is applied, and so changes no table."""
 
 
 class CheckProbe(Background):
     """Finds out whether a check would get a verdict from the cluster now. Any thread may call its methods."""
 
-    def __init__(self, host: Host, greylist: Greylist, activity: Activity) -> None:
+    def __init__(self, host: Host, greylist: Greylist, activity: Activity, outage: Callable[[], Outage | None]) -> None:
         super().__init__("check-probe", first_pause=UNTIL_WOKEN)
         self._host = host
+        self._outage = outage
         self._greylist = greylist
         self._activity = activity
         self.deadline = limits.CALL_SECONDS
@@ -67,7 +68,7 @@ class CheckProbe(Background):
         checks = self._activity.decided()
         while not self._closed.is_set():
             # An outage has its own alarm, and probes would only pile up in the log of a leader that cannot commit.
-            if self._host.outage() is None:
+            if self._outage() is None:
                 has_succeeded = self._succeeds()
                 if has_succeeded and not successes_needed:
                     break  # A probe that has not failed may be blind to the fault, so its success does not count.
