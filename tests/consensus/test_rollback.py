@@ -7,6 +7,7 @@ import pytest
 
 from raftcluster import Node
 from raftcluster.backup import recover
+from raftcluster.consensus.election import Election
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import Excluded, StorageFailed
 from raftcluster.internal import limits
@@ -16,7 +17,7 @@ from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-NO_ELECTIONS = Timing(election_min=3600.0, election_max=7200.0, check_quorum=3600.0, compare=0.05)
+LASTING_LEADER = Timing(check_quorum=3600.0, compare=0.05)
 
 
 def copy(cluster, *numbers):
@@ -105,7 +106,7 @@ def test_a_rolled_back_majority_stops_when_the_third_returns_and_both_histories_
 
 
 def start_without_leader(cluster, *numbers):
-    nodes = [cluster.start(number, ready_seconds=0, timing=NO_ELECTIONS) for number in numbers]
+    nodes = [cluster.start(number, ready_seconds=0, timing=LASTING_LEADER) for number in numbers]
     eventually(lambda: all(len(node._replica.guard.linked) == len(nodes) - 1 for node in nodes), SECONDS, "links")
 
 
@@ -127,7 +128,9 @@ def withhold_commits_and_receipts(node):
     detector.deliver = deliver_entries
 
 
-def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back_majority_has_lost(tmp_path):
+def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back_majority_has_lost(
+    tmp_path, monkeypatch
+):
     """The majority uses a term twice, so Raft takes the third node's entry for the one that has replaced it."""
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
@@ -136,6 +139,8 @@ def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back
             cluster.stop(number)
             shutil.copytree(cluster.path(number), cluster.path(number).with_suffix(".copy"))
 
+        # Without pre-votes only `elect` starts an election, so both histories have the same term.
+        monkeypatch.setattr(Election, "start_pre_vote", lambda election: False)
         start_without_leader(cluster, leader, follower, third)
         withhold_commits_and_receipts(cluster.nodes[third])
         elect(cluster.nodes[leader])
@@ -152,7 +157,7 @@ def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back
         while cluster.nodes[leader].status()["applied_index"] < journal.last_index + limits.EVIDENCE_DIGESTS:
             cluster.nodes[leader].config.set("a/later", cluster.nodes[leader].status()["applied_index"])
 
-        returned = cluster.start(third, ready_seconds=0, timing=NO_ELECTIONS)
+        returned = cluster.start(third, ready_seconds=0, timing=LASTING_LEADER)
         assert_excluded(cluster, third)
         assert not returned._exclusions.rollback_detector.evidence.forked, "the digests of the log have noticed it"
         assert cluster.nodes[leader].config.get("a/lost", None) is None
