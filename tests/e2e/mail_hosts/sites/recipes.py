@@ -182,6 +182,7 @@ def share_tables(trial: RecipeTrial, *blocks: str) -> None:
         "clients.cidr": "203.0.113.0/24 REJECT",
         "headers.regexp": "/^X-Unwanted:/ REJECT",
         "domains.txt": "branch.example",
+        "virtual.table": "info@branch.example ann@branch.example",
     }
     for name, line in tables.items():
         if not (world.shared / name).exists():
