@@ -289,7 +289,7 @@ def _print_statuses() -> None:
 
 def _show_step(step: NextStep) -> None:
     for line in step_lines(step):
-        click.echo(output.text(line))
+        output.echo(output.text(line))
 
 
 def _show_status(status: NodeStatus) -> None:

@@ -97,7 +97,7 @@ class Commands(click.Group):
 
 def fail(error: RaftclusterError) -> None:
     """Print the error on one line and exit with its code."""
-    click.echo(f"error: {output.text(' '.join(str(error).split()))}", err=True)
+    output.echo(f"error: {output.text(' '.join(str(error).split()))}", err=True)
     click.get_current_context().exit(error.exit_code)
 
 
@@ -306,7 +306,7 @@ def _too_long(what: str) -> Rejected:
 
 def progress(text: str) -> None:
     """Print a line about a command under way."""
-    click.echo(text, err=True)
+    output.echo(text, err=True)
 
 
 def terminal_progress() -> Callable[[str], None]:

@@ -104,7 +104,7 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     value = _shown(found["value"], key)
     text = value if isinstance(value, str) else output.one_line(value)
     # Without `color`, click drops escape sequences on the way to a file.
-    output.result(found, lambda _: click.echo(text, nl=not (raw or text.endswith("\n")), color=True))
+    output.result(found, lambda _: output.echo(text, nl=not (raw or text.endswith("\n")), color=True))
 
 
 @config.command("set")
@@ -193,7 +193,7 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
     if not text or "\0" in text or "\ufffd" in text:
         raise raftcluster.Rejected(f"{name} holds no text in a known encoding", subject=name, remedy="save it as UTF-8")
     if b"\0" not in content:
-        click.echo(f"{name} is not UTF-8 and was read as Windows-1252; check the value with `config get`", err=True)
+        output.echo(f"{name} is not UTF-8 and was read as Windows-1252; check the value with `config get`", err=True)
     return text
 
 
@@ -325,7 +325,7 @@ def applied() -> None:
     # If a node's own process applies the configuration, the errors of its workers are only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
         if alarm["code"] == "config":
-            click.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)
+            output.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)
 
 
 @config.command()
@@ -362,7 +362,7 @@ def unregister(prefix: str) -> None:
 def keys(prefix: str) -> None:
     """List the keys that begin with PREFIX. Keys below local/ exist only on this node."""
     output.result(
-        control().config.keys(prefix), lambda found: click.echo("".join(f"{key}\n" for key in found), nl=False)
+        control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
     )
 
 

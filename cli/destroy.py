@@ -96,6 +96,6 @@ def _wait_for_removal() -> None:
 
 def _show_plan(plan: list[dict[str, Any]]) -> None:
     for row in plan:
-        click.echo(f"{output.text(row['node'])}:")
+        output.echo(f"{output.text(row['node'])}:")
         for number, step in enumerate(row["steps"], 1):
-            click.echo(f"  {number}. {output.text(step)}")
+            output.echo(f"  {number}. {output.text(step)}")

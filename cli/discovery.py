@@ -187,7 +187,7 @@ def _show_report(report: raftcluster.Report) -> None:
     rows = [[each.host, each.check, each.outcome, each.said] for each in report.rows]
     output.table(("host", "check", "outcome", "found"), rows)
     for each in report.failed:
-        click.echo(f"\n{each.host}: {each.check}: {output.text(each.said)}\n    {output.text(each.remedy)}")
+        output.echo(f"\n{each.host}: {each.check}: {output.text(each.said)}\n    {output.text(each.remedy)}")
 
 
 def _show_survey(found: raftcluster.Survey) -> None:

@@ -109,7 +109,7 @@ def list_() -> None:
 
     def show(found: dict[str, Any]) -> None:
         _show_files(found["files"])
-        click.echo()
+        output.echo()
         rows = [[each["node"], *_folder_cells(each, found["files"])] for each in found["hosts"]]
         output.table(("node", "folder", "state", "left over"), rows)
 
@@ -123,7 +123,7 @@ def list_() -> None:
 def get(name: str, node: str | None, at: float | None) -> None:
     """Print the text of NAME."""
     found = control().files.read(name, node=node, revision=None if at is None else to_revision(at))
-    output.result(found, lambda _: click.echo(found["text"].encode(), nl=False))
+    output.result(found, lambda _: output.echo(found["text"].encode(), nl=False))
 
 
 @files.command()
@@ -146,7 +146,7 @@ def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None
         new = now["text"]
         titles = (f"{name} at revision {revision}", name)
     lines = list(difflib.unified_diff(old.split("\n")[:-1], new.split("\n")[:-1], *titles, lineterm=""))
-    output.result({"diff": lines}, lambda _: click.echo("".join(f"{line}\n" for line in lines), nl=False))
+    output.result({"diff": lines}, lambda _: output.echo("".join(f"{line}\n" for line in lines), nl=False))
 
 
 @files.command()
@@ -210,9 +210,9 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
     change = dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
     doubts = remote.describe_doubts(name, text)
     for doubt in doubts[:_SHOWN_DOUBTS]:
-        click.echo(f"warning: {doubt}", err=True)
+        output.echo(f"warning: {doubt}", err=True)
     if len(doubts) > _SHOWN_DOUBTS:
-        click.echo(f"warning: {len(doubts) - _SHOWN_DOUBTS} more lines are doubtful", err=True)
+        output.echo(f"warning: {len(doubts) - _SHOWN_DOUBTS} more lines are doubtful", err=True)
     return change
 
 
@@ -228,7 +228,7 @@ def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored")
 
     def show(_: object) -> None:
         for change in changes:
-            click.echo(
+            output.echo(
                 f"{change['name']} {verb if change['changed'] else 'is unchanged'} at revision {change['revision']}"
             )
             rows = [

@@ -27,7 +27,7 @@ def show() -> None:
     greylist = control().greylist
     text = greylist.exemptions()
     settings = dict(greylist.settings())
-    output.result(tomllib.loads(text), lambda _: click.echo(text, nl=False))
+    output.result(tomllib.loads(text), lambda _: output.echo(text, nl=False))
     for name, listed in _SWITCHES.items():
         if not settings[name]:
             progress(f"warning: these {listed} are not exempt, because the setting {name} is off")

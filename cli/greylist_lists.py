@@ -201,21 +201,21 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
 def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
     counts = ", ".join(f"{report[what]} {what}" for what in ("added", "changed", "removed"))
     skipped = report["skipped"]
-    click.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} not taken")
+    output.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} not taken")
     for label, lines in (("", skipped), ("warning: ", report["warnings"])):
         for each in lines[:_SKIPPED_LINES]:
-            click.echo(output.text(f"  {label}line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
+            output.echo(output.text(f"  {label}line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
         if len(lines) > _SKIPPED_LINES:
-            click.echo(f"  and {len(lines) - _SKIPPED_LINES} more; --json shows all")
+            output.echo(f"  and {len(lines) - _SKIPPED_LINES} more; --json shows all")
     for each in report["removed_entries"][:_SKIPPED_LINES]:
-        click.echo(output.text(f"  removed: {each['effect']} {each['kind']} {each['pattern']}"))
+        output.echo(output.text(f"  removed: {each['effect']} {each['kind']} {each['pattern']}"))
     if report["removed"] > _SKIPPED_LINES:
-        click.echo(f"  and {report['removed'] - _SKIPPED_LINES} more; --json shows all")
+        output.echo(f"  and {report['removed'] - _SKIPPED_LINES} more; --json shows all")
     if report["kept"]:
-        click.echo(f"  kept, although no longer in the file: {report['kept']}; --sync removes them")
-        click.echo("  they may come from another host's file of this name; --sync --dry-run names them")
+        output.echo(f"  kept, although no longer in the file: {report['kept']}; --sync removes them")
+        output.echo("  they may come from another host's file of this name; --sync --dry-run names them")
     if dry_run:
-        click.echo("  dry run: nothing was changed")
+        output.echo("  dry run: nothing was changed")
 
 
 def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
@@ -268,7 +268,7 @@ def show() -> None:
     """List the entries with comment, author and expiry."""
     output.result(
         list(pages(control().greylist.lists.show, "entries")),
-        lambda found: output.records(*found[0])(found) if found else click.echo("no entries"),
+        lambda found: output.records(*found[0])(found) if found else output.echo("no entries"),
     )
 
 
@@ -286,19 +286,21 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
     """
 
     def show(found: Mapping[str, Any]) -> None:
-        click.echo(_RULES[found["rule"]])
+        output.echo(_RULES[found["rule"]])
         verdict = control().greylist.explain(client, sender, recipient, client_name=name)
-        click.echo(f"The answer now is {verdict['action']} ({verdict['rule']}): {printable(verdict['text'])}")
+        output.echo(f"The answer now is {verdict['action']} ({verdict['rule']}): {printable(verdict['text'])}")
         entries = found["entries"]
         kinds = {each["kind"] for each in entries if each["matches"] and each["effect"] == "allow"}
         if found["rule"] == "allowed" and kinds <= {"sender", "sender-domain"}:
-            click.echo("An allowed sender does not count if its SPF record refuses the client; see `greylist explain`.")
+            output.echo(
+                "An allowed sender does not count if its SPF record refuses the client; see `greylist explain`."
+            )
         shown = entries if everything else entries[: sum(each["matches"] for each in entries) + 20]
         if shown:
-            click.echo()
+            output.echo()
             output.records("effect", "kind", "pattern", "matches", "why", "comment", "file")(shown)
         if len(shown) < len(entries):
-            click.echo(f"and {len(entries) - len(shown)} more that do not match; --all shows them")
+            output.echo(f"and {len(entries) - len(shown)} more that do not match; --all shows them")
 
     opted_in_only = control().greylist.settings()["recipients"] == "opted-in"
     output.result(

@@ -60,12 +60,12 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
 
 
 def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
-    click.echo(f"Read {output.text(found['sources'])}.\n")
+    output.echo(f"Read {output.text(found['sources'])}.\n")
     counts = [[title, found[name]] for name, title in _COUNTS.items() if found[name]]
     counts += [[f"entries of {each['file']}", each["entries"]] for each in found["lists"]]
     output.table(["would be taken" if found["dry_run"] else "taken", "number"], counts)
     if found["settings"]:
-        click.echo()
+        output.echo()
         titles = ["setting", found["predecessor"], "here before", "here after"]
         output.table(titles, [list(each.values()) for each in found["settings"]])
     skipped = [f"{each['what']}: {each['why']}" for each in found["skipped"][:_SKIPPED_SHOWN]]
@@ -74,13 +74,13 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
     _section("Not taken:", skipped)
     _section("Note:", found["notes"])
     if found["main_cf"]:  # They are not indented, which in main.cf would continue the line above.
-        click.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
+        output.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
     elif not has_policy_server:
-        click.echo("\nThis node has no policy server; `raftcluster serve` starts one and prints the line for main.cf.")
+        output.echo("\nThis node has no policy server; `raftcluster serve` starts one and prints the line for main.cf.")
     if found["dry_run"]:
-        click.echo("\nThis was a dry run: nothing was changed.")
+        output.echo("\nThis was a dry run: nothing was changed.")
 
 
 def _section(title: str, lines: list[str]) -> None:
     if lines:
-        click.echo("\n  ".join([f"\n{title}", *map(output.text, lines)]))
+        output.echo("\n  ".join([f"\n{title}", *map(output.text, lines)]))

@@ -50,7 +50,7 @@ def report(
     if html is None:
         output.result(found, _print)
     elif html == "-":
-        click.echo(raftcluster.report_html(found))
+        output.echo(raftcluster.report_html(found))
     else:
         try:
             Path(html).write_text(raftcluster.report_html(found), encoding="ascii")
@@ -65,9 +65,9 @@ def report(
 
 def _print(found: raftcluster.GreylistReport) -> None:
     words = raftcluster.report_tables(found)
-    click.echo("\n".join([f"Greylisting from {words.period}", "", *words.summary]))
+    output.echo("\n".join([f"Greylisting from {words.period}", "", *words.summary]))
     for table in words.tables:
         click.secho(f"\n{table.title}", bold=True)
         if table.note:
-            click.echo(table.note)
+            output.echo(table.note)
         output.table(table.columns, table.rows)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
+from raftcluster.cli import output
 from raftcluster.internal import limits
 
 LOG_LINES: Final = 10_000
@@ -53,5 +54,5 @@ class LogWriter(logging.Handler):
     def _run(self) -> None:
         for line in iter(self._lines.get, None):
             with suppress(OSError, ValueError):
-                self._stream.write(f"{line}\n")
+                self._stream.write(f"{output.for_stream(self._stream, line)!s}\n")
                 self._stream.flush()

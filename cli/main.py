@@ -116,7 +116,7 @@ def version() -> None:
 @click.argument("shell", type=click.Choice(list(_COMPLETION), case_sensitive=False), default="bash")
 def completion(shell: str) -> None:
     """Print the command that installs tab completion for SHELL."""
-    click.echo(_COMPLETION[shell])
+    output.echo(_COMPLETION[shell])
 
 
 _SECTIONS = {

@@ -52,9 +52,9 @@ def _show_invitation(invited: IssuedInvitationDict) -> None:
     command = shlex.join(["raftcluster", "join", output.address(invited), "--node", invited["name"]])
     if invited.get("needs_app"):
         command += " --app MODULE:NAME"
-    click.echo(f"On {invited['name']} run:  {command}", err=True)
-    click.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
-    click.echo(invited["token"])
+    output.echo(f"On {invited['name']} run:  {command}", err=True)
+    output.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
+    output.echo(invited["token"])
 
 
 @click.group(cls=Commands, invoke_without_command=True)

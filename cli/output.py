@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import chain, islice
-from typing import Any, TypeVar
+from typing import Any, TextIO, TypeVar
 
 import click
 
@@ -22,12 +23,28 @@ IF_NEEDED = "raftcluster.if_needed"
 _STYLED_ROWS = 1_000  # rich would take minutes for a long list
 _TIMES = ("time", "since", "captured", "expires")
 """Fields in milliseconds of cluster time, beside those that end in `_ms`."""
+_CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Characters that control a terminal or reorder its text, and invalid bytes. Tabs and line ends are not among them."""
+_SEPARATING_SPACES = re.compile(r"^ +| +$| {2,}")
 
 
 class Harmless(str):
     """A text that its maker has escaped for the terminal already, so that it is printed as it is."""
 
     __slots__ = ()
+
+
+def echo(message: str | bytes = "", *, err: bool = False, nl: bool = True, color: bool | None = None) -> None:
+    """Do as `click.echo` does, but escape control characters on the way to a terminal. Commands print through this."""
+    click.echo(for_stream(sys.stderr if err else sys.stdout, message), err=err, nl=nl, color=color)
+
+
+def for_stream(stream: TextIO | None, content: str | bytes) -> str | bytes:
+    """Return `content` with its control characters escaped if the stream is a terminal, and otherwise unchanged."""
+    if stream is None or not stream.isatty():
+        return content
+    decoded = content.decode(stream.encoding, "backslashreplace") if isinstance(content, bytes) else content
+    return _CONTROLS.sub(lambda found: _escaped(found[0]), decoded)
 
 
 def is_json() -> bool:
@@ -43,13 +60,19 @@ def result(value: T, show: str | Callable[[T], None]) -> None:
     if is_json():
         as_json(value)
     elif isinstance(show, str):
-        click.echo(show)
+        echo(show)
     else:
         show(value)
 
 
 def raw(data: bytes) -> None:
-    """Write all of these bytes to standard output, or raise `Refusal`. An unbuffered stream may take only a part."""
+    """Write all of these bytes to standard output, or raise `Refusal`. An unbuffered stream may take only a part.
+
+    A terminal gets them as text, with escapes for control characters.
+    """
+    if sys.stdout.isatty():
+        echo(data, nl=False)
+        return
     sys.stdout.flush()
     stream = getattr(
         sys.stdout.buffer, "raw", sys.stdout.buffer
@@ -77,7 +100,7 @@ def no_change(value: Mapping[str, Any], why: str) -> None:
 
 def as_json(value: Any) -> None:
     """Print `value` on one line. Bytes become hexadecimal; text that is not UTF-8 is escaped."""
-    click.echo(one_line(value))
+    echo(one_line(value))
 
 
 def one_line(value: Any) -> str:
@@ -103,7 +126,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable
         return
     shown = Table(box=None, pad_edge=False, header_style="bold")
     for name, to_right in zip(columns, right, strict=True):
-        shown.add_column(name, justify="right" if to_right else "left", overflow="fold")
+        shown.add_column(text(name), justify="right" if to_right else "left", overflow="fold")
     for row in cells:
         shown.add_row(*row)
     console = Console(markup=False, emoji=False, highlight=False, soft_wrap=False)
@@ -121,7 +144,9 @@ def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:
 def long_records(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> None:
     """`records` for any number of rows, printed as they come. The first ones set the widths of the columns."""
     titles = [_title(column) for column in columns]
-    values = ([_value(column, row.get(column)) for column in columns] for row in rows)
+    # Later rows may be wider than their columns, so alignment alone does not show where a cell ends.
+    cells = ([_value(name, row.get(name)) for name in columns] for row in rows)
+    values = ([column(cell) if type(cell) is str else cell for cell in row] for row in cells)
     first = list(islice(values, _STYLED_ROWS + 1))
     table(titles, first, more=values)
 
@@ -131,7 +156,7 @@ def facts(values: Mapping[str, Cell]) -> None:
     shown = {_title(name): text(_value(name, value)) for name, value in values.items()}
     width = max(map(len, shown), default=0)
     for name, value in shown.items():
-        click.echo(f"{name:<{width}}  {value or '-'}")
+        echo(f"{name:<{width}}  {value or '-'}")
 
 
 def document(value: Mapping[str, Any]) -> None:
@@ -139,7 +164,7 @@ def document(value: Mapping[str, Any]) -> None:
     nested = {name: each for name, each in value.items() if isinstance(each, Mapping) or _is_records(each)}
     facts({name: each for name, each in value.items() if name not in nested})
     for name, each in nested.items():
-        click.echo()
+        echo()
         if isinstance(each, Mapping):
             facts({f"{name} {key}": inner for key, inner in each.items()})
         else:
@@ -164,7 +189,16 @@ def text(value: Cell) -> str:
         return ", ".join(f"{name} {text(each)}" for name, each in value.items()) or "-"
     if isinstance(value, list | tuple):
         return ", ".join(text(each) for each in value) or "-"
-    return "".join(sign if sign.isprintable() else f"\\x{ord(sign):02x}" for sign in str(value))  # no terminal codes
+    return "".join(sign if sign.isprintable() else _escaped(sign) for sign in str(value))
+
+
+def column(value: Cell) -> str:
+    """Return `text(value)` for a line whose columns two spaces separate. Spaces that would imitate that are escaped."""
+    return _SEPARATING_SPACES.sub(lambda found: _escaped(" ") * len(found[0]), text(value))
+
+
+def _escaped(sign: str) -> str:
+    return f"\\x{ord(sign):02x}"
 
 
 def moment(milliseconds: float) -> str:
@@ -209,7 +243,7 @@ def _plain_table(
     widths = [max([len(name), *(len(row[n]) for row in cells)]) for n, name in enumerate(columns)]
     for row in chain([columns], cells, more):
         padded = [each.rjust(w) if r else each.ljust(w) for each, w, r in zip(row, widths, right, strict=True)]
-        click.echo("  ".join(padded).rstrip())
+        echo("  ".join(padded).rstrip())
 
 
 def _is_records(value: Any) -> bool:

@@ -70,14 +70,14 @@ def lines(config_dir: Path | None, **given: Any) -> None:
     for remark in edits.remarks:
         progress(output.text(remark))
     for refusal in edits.refusals:
-        click.echo(output.text(f"error: {refusal}"), err=True)
+        output.echo(output.text(f"error: {refusal}"), err=True)
     if edits.refusals:
         click.get_current_context().exit(edits.refusals[0].exit_code)
 
 
 def _show_lines(result: dict[str, list[str]]) -> None:
     for line in result["lines"]:
-        click.echo(os.fsencode(line))  # A value of the site keeps its bytes, in whatever encoding they are.
+        output.echo(os.fsencode(line))  # A value of the site keeps its bytes, in whatever encoding they are.
     progress("Run `postfix reload` after these commands." if result["lines"] else "Postfix lacks nothing.")
 
 
@@ -113,14 +113,14 @@ def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
 
 def _show_examination(result: dict[str, Any]) -> None:
     for each in result["findings"]:
-        click.echo(output.text(f"{each['level']}: {each['feature']}: {each['setting']}"))
-        click.echo(f"  {output.text(each['problem'])}")
-        click.echo(f"  {output.text(each['remedy'])}")
+        output.echo(output.text(f"{each['level']}: {each['feature']}: {each['setting']}"))
+        output.echo(f"  {output.text(each['problem'])}")
+        output.echo(f"  {output.text(each['remedy'])}")
     for title, key in (("Seen:", "seen"), ("Not judged:", "unjudged")):
         if result[key]:
-            click.echo("\n  ".join([title, *map(output.text, result[key])]))
+            output.echo("\n  ".join([title, *map(output.text, result[key])]))
     if not result["findings"]:
-        click.echo("Nothing was found in what was seen." if result["has_postfix"] else "This host has no Postfix.")
+        output.echo("Nothing was found in what was seen." if result["has_postfix"] else "This host has no Postfix.")
 
 
 def _status(given: dict[str, Any]) -> Mapping[str, Any] | None:

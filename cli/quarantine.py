@@ -80,7 +80,7 @@ def _show_message(found: dict[str, Any]) -> None:
     recipients = [{**each, "state": states.get(each["state"], each["state"])} for each in found["recipients"]]
     output.records(*columns)(recipients)
     if "headers" in found:
-        click.echo("\n".join(["", *(harmless(f"{name}: {value}") for name, value in found["headers"])]))
+        output.echo("\n".join(["", *(harmless(f"{name}: {value}") for name, value in found["headers"])]))
 
 
 @quarantine.command()

@@ -77,7 +77,7 @@ def _search(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
         _show_progress(f"searched {page['progress']:.0%}, found {len(found)}")
     _show_progress("")
     if unread:
-        click.echo(
+        output.echo(
             f"Messages whose header was not searched, because this host does not have them: {unread}. "
             "Search on a host that runs with --quarantine and has its copies.",
             err=True,

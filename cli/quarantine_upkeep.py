@@ -86,9 +86,9 @@ def _confirm_losses(present: Mapping[str, Any], future: Mapping[str, Any], yes: 
 
 def _show_settings(values: Mapping[str, Any]) -> None:
     days, rest = divmod(values["retention"], 86_400)
-    click.echo(f"retention  {values['retention']}s" if rest else f"retention  {days}d")
-    click.echo(f"messages   {values['messages']}")
-    click.echo(f"when_full  {values['when_full']}")
+    output.echo(f"retention  {values['retention']}s" if rest else f"retention  {days}d")
+    output.echo(f"messages   {values['messages']}")
+    output.echo(f"when_full  {values['when_full']}")
 
 
 def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, Any]:
@@ -134,7 +134,7 @@ def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, ye
         for each in quarantine.release_many([ident], recipient=recipient, malware=malware, author=author()):
             outcomes.append({**each, "address": each["address"].decode("utf-8", "backslashreplace")})
             if not output.is_json():
-                click.echo(output.text(_outcome_line(outcomes[-1])))
+                output.echo(output.text(_outcome_line(outcomes[-1])))
     if (ids or selected) and not outcomes and not infected:
         progress("no recipient is waiting for this mail; `release ID NUMBER --again` repeats a release")
     counts = Counter(each["outcome"] for each in outcomes)

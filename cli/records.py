@@ -95,9 +95,8 @@ def logs(
     silent = set[str]()
     if all_nodes:
         batches = _with_notices(control().logs(since, follow=follow), silent)
-    else:  # From its files: the node need not run.
-        own = raftcluster.read_logs(data_directory(), since, follow=follow)
-        batches = _with_notices((each.to_value() for each in own), silent)
+    else:
+        batches = _with_notices(_own_log(since, follow), silent)
     if any(each is not None for each in selection.values()):
         batches = raftcluster.select_logs(batches, **selection)
     if form is None:
@@ -105,9 +104,22 @@ def logs(
             _print_entries(batch["entries"], all_nodes)
     else:
         for line in (raftcluster.postgrey_lines if form == "postgrey" else raftcluster.postgreyreport_lines)(batches):
-            click.echo(line)
+            output.echo(line)
     if silent:
         ctx.exit(raftcluster.Unavailable.exit_code)
+
+
+def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
+    """Yield this node's log from its files, so that the node need not run. The change group has to ask the node."""
+    try:
+        log = raftcluster.read_logs(data_directory(), since, follow=follow)
+    except raftcluster.MissingPrivilege as refusal:
+        try:
+            yield from control()._own_logs(since, follow=follow)  # noqa: SLF001
+        except raftcluster.NotRunning:
+            raise refusal from None
+    else:
+        yield from (each.to_value() for each in log)
 
 
 def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Iterator[Mapping[str, Any]]:
@@ -116,7 +128,7 @@ def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Ite
         for node, reason in batch["notices"]:
             silent.add(node) if reason else silent.discard(node)
             what = f"does not answer: {output.text(reason)}" if reason else "answers again"
-            click.echo(f"{output.text(node)} {what}", err=True)
+            output.echo(f"{output.text(node)} {what}", err=True)
         yield batch
 
 
@@ -125,8 +137,9 @@ def _print_entries(entries: Iterable[Sequence[Any]], with_node: bool) -> None:
         if output.is_json():
             output.as_json({"node": node, **entry})
             continue
-        shown = [output.text(entry.get(name) or "-") for name in LOG_COLUMNS]
+        shown = [output.column(entry.get(name) or "-") for name in LOG_COLUMNS]
+        shown[-1] = output.text(entry.get("reason") or "-")  # No column follows, so its spaces imitate none.
         if entry.get("category", "greylisting") != "greylisting":
-            shown[-1] = f"{output.text(entry['category'])}: {output.text(entry.get('reason', ''))}"
+            shown[-1] = f"{output.column(entry['category'])}: {output.text(entry.get('reason', ''))}"
         begin = [output.stamp(entry["time"]), *([output.text(node)] if with_node else [])]
-        click.echo("  ".join([*begin, *shown]))
+        output.echo("  ".join([*begin, *shown]))

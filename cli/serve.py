@@ -15,6 +15,7 @@ from click.core import ParameterSource
 
 import raftcluster
 from raftcluster.assembly import defaults
+from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import LogWriter
@@ -265,7 +266,7 @@ def serve(
             log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
     with service:
         if line := service.postfix_line:
-            click.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
+            output.echo(f"for Postfix's smtpd_recipient_restrictions, after the permits for your own clients:\n{line}")
         service.wait()
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-import click
-
 from raftcluster.cli import output
 from raftcluster.cli.common import progress
 
@@ -30,15 +28,15 @@ def show_held_mail(mail: Mapping[str, Any]) -> None:
     """Print the part `held_mail` of the report."""
     if not mail["messages"]:
         return
-    click.echo()
+    output.echo()
     rows = [[name, *(counts.get(state, 0) for state in _STATES)] for name, counts in sorted(mail["hosts"].items())]
     output.table(["held mail on", *_STATES], rows)
-    click.echo(f"\nheld messages: {mail['messages']}")
+    output.echo(f"\nheld messages: {mail['messages']}")
     for kind, words in _KINDS.items():
         if mail[kind] or kind != "unknown":
-            click.echo(f"{words}: {mail[kind]}{_such_as(mail['examples'][kind])}")
+            output.echo(f"{words}: {mail[kind]}{_such_as(mail['examples'][kind])}")
     for name, ids in sorted(mail["damaged"].items()):
-        click.echo(f"damaged on {name}: {mail['hosts'][name]['damaged']}{_such_as(ids)}")
+        output.echo(f"damaged on {name}: {mail['hosts'][name]['damaged']}{_such_as(ids)}")
 
 
 def _such_as(ids: list[str]) -> str:

@@ -44,10 +44,10 @@ def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
     issued = control().web_token(metrics=metrics, lifetime=lifetime, desk=desk, author=author())
     output.result({**issued, **server}, issued["token"] if metrics else f"{server['url']}#token={issued['token']}")
     if not metrics and issued["expires"] is not None and not output.is_json():
-        click.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
-        click.echo(f"SHA-256 of the certificate: {server['fingerprint']}", err=True)
+        output.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
+        output.echo(f"SHA-256 of the certificate: {server['fingerprint']}", err=True)
     if desk is not None and not output.is_json():
-        click.echo(_reach(issued), err=True)
+        output.echo(_reach(issued), err=True)
 
 
 def _reach(issued: WebTokenDict) -> str:
@@ -96,7 +96,7 @@ def revoke() -> None:
         said += f", and all links to the help desk are withdrawn at every host ({withdrawn})"
     output.result({"revoked": True, "links": withdrawn}, said)
     if withdrawn is None:
-        click.echo(
+        output.echo(
             "warning: there is no quorum, so the other hosts still accept the links to the help desk; "
             "run this again when there is one",
             err=True,
@@ -106,11 +106,11 @@ def revoke() -> None:
 @web.command()
 def rules() -> None:
     """Print the alert rules for Prometheus."""
-    output.result({"rules": raftcluster.alert_rules()}, lambda found: click.echo(found["rules"], nl=False))
+    output.result({"rules": raftcluster.alert_rules()}, lambda found: output.echo(found["rules"], nl=False))
 
 
 @web.command()
 def dashboard() -> None:
     """Print the dashboard for Grafana."""
     text = raftcluster.dashboard()
-    output.result(json.loads(text), lambda _: click.echo(text, nl=False))
+    output.result(json.loads(text), lambda _: output.echo(text, nl=False))

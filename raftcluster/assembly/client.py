@@ -62,6 +62,10 @@ class Client(CoreClient):
         """
         return RemoteIteration(LogCursor(self, since, follow))
 
+    def _own_logs(self, since: float | None, *, follow: bool) -> Iteration[Value]:
+        """Do as `logs` does, for the log of this node alone."""
+        return RemoteIteration(LogCursor(self, since, follow, own_only=True))
+
     def alogs(self, since: float | None = None, *, follow: bool = False) -> AsyncIteration[Value]:
         """Return the batches of `logs`, for `async for`."""
         return AsyncRemoteIteration(LogCursor(self, since, follow))

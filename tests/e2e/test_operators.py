@@ -64,6 +64,7 @@ def assert_exits(node, groups, expected):
     done = json.loads(subprocess.check_output([sys.executable, "-c", AS_USER, given]))
     assert not (wrong := [(*a, *b) for a, b in zip(expected.items(), done, strict=True) if a[1] != b[0]]), str(wrong)
     assert all("run it with sudo" in text for code, text in done if code in (3, 10)), done
+    return [text for _, text in done]
 
 
 def test_a_missing_permission_is_not_a_missing_node(folder):
@@ -75,18 +76,20 @@ def test_one_group_reads_and_one_changes(folder):
     with ServedCluster(folder, 1, WithGroups) as cluster:
         (node,) = cluster.nodes
         reads = dict.fromkeys(["status", "health", "members", "certs show", "greylist stats"], 0)
-        changes = ["config set a/b 1", "config get a/b", "greylist settings delay=90", "audit"]
+        changes = ["config set a/b 1", "config get a/b", "greylist settings delay=90", "audit", "logs"]
         owners = dict.fromkeys(
             ["config set --local local/maillog/keep_days 3", "invite mx2", "certs rotate", "events"], 10
         )
         assert_exits(node, [], {"status": 10, "serve --policy none": 10, "health": 3})
         assert_exits(node, [READERS], reads | dict.fromkeys(changes, 10) | owners)
         assert_exits(node, [READERS, EDITORS], reads | dict.fromkeys(changes, 0) | owners)
+        node.client.maillog.write("spam", "Passed", sender="anna@example.net")
+        eventually(lambda: "anna@example.net" in assert_exits(node, [EDITORS], {"logs": 0})[0])
         assert node.client.config.entry("a/b")["author"] == f"uid {USER}"
         shared = {each.name for each in node.directory.iterdir() if each.stat().st_mode & 0o077}
         assert shared == {"read.sock", "change.sock"}
         node.stop()
-        assert_exits(node, [READERS], {"status": 7, "health": 2})
+        assert_exits(node, [READERS], {"status": 7, "health": 2, "logs": 10})
 
 
 def test_a_change_on_a_full_disk_names_the_cause(folder):

@@ -40,8 +40,11 @@ class ClusterLogs:
     ) -> None:
         self._node_id, self._own, self._members, self._open, self._closing = node_id, own, members, open_stream, closing
 
-    def read(self, since: float | None, *, follow: bool) -> MergedLog:
-        """See `Node.logs`."""
+    def read(self, since: float | None, *, follow: bool, own_only: bool = False) -> MergedLog:
+        """See `Node.logs`. With `own_only`, no other member is asked."""
+        if own_only:
+            own = {name: source for name, source in self.sources().items() if source == self._page}
+            return MergedLog(own, since, follow, self._closing)
         new_sources = partial(self._new_sources, set())
         return MergedLog(new_sources(), since, follow, self._closing, new_sources)
 

@@ -18,8 +18,10 @@ CALLS: Final = CallTable()
 
 
 class _LineBatches(Items):
-    def __init__(self, extension: Any, *, since: float | None = None, follow: bool = False) -> None:
-        self._log = extension.cluster_logs.read(since, follow=follow)
+    def __init__(
+        self, extension: Any, *, since: float | None = None, follow: bool = False, own_only: bool = False
+    ) -> None:
+        self._log = extension.cluster_logs.read(since, follow=follow, own_only=own_only)
         super().__init__(self._log.line_batches(), LineBatch.to_value)
 
     def close(self) -> None:
@@ -39,8 +41,9 @@ _PARSED: Final = CALLS.add(Call("logs", run=_parsed_batches, workers=False, righ
 class LogCursor(RemoteCursor):
     """The batches of `Client.logs`."""
 
-    def __init__(self, client: NodeClient, since: float | None, follow: bool) -> None:
-        super().__init__(client, _LINES, {"since": since, "follow": follow})
+    def __init__(self, client: NodeClient, since: float | None, follow: bool, *, own_only: bool = False) -> None:
+        super().__init__(client, _LINES, {"since": since, "follow": follow} | ({"own_only": True} if own_only else {}))
+        self._is_own_only = own_only
 
     def take(self) -> Value | None:
         """See `Cursor`."""
@@ -54,7 +57,7 @@ class LogCursor(RemoteCursor):
         try:
             return super().fetch()
         except NodeTooOld:
-            if self._call is _PARSED:
+            if self._call is _PARSED or self._is_own_only:
                 raise
         self._call = _PARSED
         self._received.clear()

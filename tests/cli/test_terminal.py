@@ -1,0 +1,103 @@
+"""Stored text controls no terminal and imitates no column, while a pipe gets its exact bytes."""
+
+from __future__ import annotations
+
+import os
+import re
+import tty
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, redirect_stderr, redirect_stdout, suppress
+
+import pytest
+
+from raftcluster.cli.main import main
+from raftcluster.server.call_server import ControlServer
+from raftcluster.testing import Cluster
+from tests.support.checkout import ROOT
+from tests.support.commands import run
+from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+HOSTILE = "a\x1b]x;title\x07\x9b2J\x08\u202eb"
+STYLES = re.compile(r"\x1b\[[01]m")
+"""The commands print the titles of tables in bold."""
+
+
+@pytest.fixture(scope="module")
+def node():
+    with Cluster(1, replay=False) as cluster:
+        node = cluster[0]
+        with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
+            server.start()
+            node.config.set("a/text", f"{HOSTILE}\r\tend\n", reason=HOSTILE)
+            node.files.put("a.txt", "first\n")
+            node.files.put("a.txt", "a\x9b2J\u202eb\n", force=True)
+            node.greylist.check(client="192.0.2.7", sender=f"{HOSTILE}  x@example.net", recipient="box@example.org")
+            node.notifications.publish("info", HOSTILE)
+            yield node
+
+
+def at_terminal(node, command: str) -> str:
+    """Run a command whose output goes to a real terminal, and return all that it has printed."""
+    reading, writing = os.openpty()
+    tty.setraw(writing)
+
+    def read() -> bytes:
+        printed = b""
+        with suppress(OSError):  # Linux reports the end of a terminal as an error.
+            while piece := os.read(reading, 65_536):
+                printed += piece
+        os.close(reading)
+        return printed
+
+    with ThreadPoolExecutor(1) as pool:
+        printed = pool.submit(read)
+        with open(writing, "w", encoding="utf-8") as terminal, redirect_stdout(terminal), redirect_stderr(terminal):
+            main(["-C", str(node.directory.path), *command.split()], standalone_mode=False)
+        return printed.result().decode()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "config get a/text",
+        "config log",
+        "audit",
+        "files get a.txt",
+        "files diff a.txt",
+        "greylist export --format csv -",
+        "greylist list",
+        "notifications list",
+    ],
+)
+def test_a_terminal_gets_escapes(node, command):
+    printed = STYLES.sub("", at_terminal(node, command))
+    assert re.search(r"\\(x|u00)[19]b", printed), printed
+    assert re.sub(r"\r?\n|\t", "", printed).isprintable(), printed
+
+
+def test_a_pipe_gets_the_exact_text(node):
+    def piped(command: str) -> str:
+        return run(node.directory.path, *command.split()).stdout
+
+    assert piped("config get a/text --raw") == f"{HOSTILE}\r\tend\n"
+    assert piped("files get a.txt") == "a\x9b2J\u202eb\n"
+    row = list(node.greylist.records.export("csv"))[2]
+    assert "\x9b" in row and row in piped("greylist export --format csv -")
+
+
+@pytest.mark.parametrize("helo", ["x  192.0.2.1  boss@example.org", " x ", "one space"])
+def test_no_value_imitates_a_column_of_the_mail_log(node, helo):
+    client = f"198.51.100.{len(helo)}"
+    node.maillog.write("spam", "Held", client=client, helo=helo, sender=f"{helo}@example.net", reason="why")
+    (line,) = eventually(lambda: re.findall(f".*{client} .*", run(node.directory.path, "logs").stdout))
+    columns = [each.replace("\\x20", " ") for each in line.split("  ")]
+    assert columns[1:] == [helo, client, f"{helo}@example.net", "-", "Held", "-", "spam: why"]
+    assert ("\\x20" in line) == (helo != "one space")
+
+
+def test_commands_print_through_the_module_output():
+    """The exceptions print control codes of their own, or escape each foreign text themselves."""
+    direct = {path.name for path in (ROOT / "cli").glob("*.py") if "click.echo(" in path.read_text()}
+    assert direct <= {"output.py", "status_screen.py", "quarantine_search.py", "verify.py"}
