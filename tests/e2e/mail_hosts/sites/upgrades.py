@@ -120,8 +120,8 @@ class UpgradeTrial:
 
 def restore_barrier(trial: UpgradeTrial) -> None:
     if any("outsiders reach the check with policy_context=outgoing" in each for each in trial.findings()):
-        text = trial.written(RECIPIENTS)
-        set_lines(trial, f"{RECIPIENTS} = {text.replace('check_policy_service', f'{BARRIER}, check_policy_service')}")
+        before, permit, after = trial.written(RECIPIENTS).rpartition("permit_sasl_authenticated")
+        set_lines(trial, f"{RECIPIENTS} = {before}{permit}, {BARRIER}{after}")
 
 
 def drop_barrier_as_0_6_said(trial: UpgradeTrial) -> None:
