@@ -116,6 +116,7 @@ class GreylistExtension(Extension, Rewindable):
         self._idle_expiry = IdleExpiry(host, self._machine.gate)
         self._parts.callback(self._idle_expiry.close)
         self._wait_endings = self.greylist._wait_endings  # noqa: SLF001 - It is no part of the public API.
+        self._indexer = self.greylist._indexer  # noqa: SLF001
         self._members = MemberAddressWatcher(context, self.greylist._exempt_members)  # noqa: SLF001
         self._parts.callback(self._members.close)
 
@@ -125,10 +126,13 @@ class GreylistExtension(Extension, Rewindable):
         self._wait_endings.start()
         self._members.start()
         self.probe.start()
+        self._indexer.start()
         self.greylist._watch.start()  # noqa: SLF001 - Starting is no part of the public API.
 
     def wait_ready(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
         self._first_settings.join(seconds)
+        self._indexer.wait_ready(end - time.monotonic())
 
     def close(self) -> None:
         self._parts.close()

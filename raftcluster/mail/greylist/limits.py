@@ -29,6 +29,6 @@ LIST_FILES_BYTES: Final = 32 * MIB
 """All list files together may be this large, because they are read between two log entries. The same limit applies to
 those that are being uploaded."""
 LIST_EXPRESSIONS: Final = 1_000
-"""A list file may have this many regular expressions. Every 50 of them cost one pass over a name."""
+"""A list file may have this many regular expressions."""
 CHECK_PARTS: Final = 32_768
 """The C extension remembers what it has learnt about this many clients, and as many names, domains and recipients."""

@@ -17,11 +17,11 @@ from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.mail.greylist.lists import file_tables
 from raftcluster.mail.greylist.lists.api import GreylistLists
-from raftcluster.mail.greylist.lists.expressions import ExpressionSet, required_ending
+from raftcluster.mail.greylist.lists.expressions import ExpressionSet, is_match, required_ending
 from raftcluster.mail.greylist.lists.file_syntax import ABOUT, parse
 from raftcluster.mail.greylist.lists.machine import FEATURE, ListsMachine
 from raftcluster.mail.greylist.lists.networks import by_prefix, is_plain_network
-from raftcluster.mail.greylist.lists.patterns import is_match, to_pattern
+from raftcluster.mail.greylist.lists.patterns import to_pattern
 from tests.support.local_host import LocalHost, LocalTables
 
 TAKEN = [

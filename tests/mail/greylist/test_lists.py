@@ -272,7 +272,7 @@ def test_another_nodes_change_is_seen_when_it_is_applied(host: LocalHost, greyli
 def test_an_entry_ends_when_its_time_is_over(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftcluster.mail.greylist.lists.api.CLOCK_SECONDS", 0.0)
+    monkeypatch.setattr("raftcluster.mail.greylist.lists.indexer.CLOCK_SECONDS", 0.0)
     greylist.lists.add("allow", "client", "192.0.2.7", lifetime=60, comment="only now")
     host.now += 59_999
     assert reason(greylist) == "allowed"

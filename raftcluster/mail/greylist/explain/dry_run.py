@@ -76,6 +76,9 @@ class DryRun:
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         self._steps.put(partial(self._decide, batch, on_decided))
 
+    def overdue(self, mail: Mail) -> Verdict:
+        raise Unavailable("the node is indexing its lists", subject="greylist lists", remedy="ask again")
+
     def _decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         explanation = self._read(self._packer.request_at(batch, 0))
         verdict = Verdict(explanation["action"], explanation["rule"], explanation["seconds_left"])

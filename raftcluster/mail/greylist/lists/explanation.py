@@ -6,8 +6,9 @@ from typing import NamedTuple
 
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.desk_entries import desk_networks
+from raftcluster.mail.greylist.lists.expressions import is_match
 from raftcluster.mail.greylist.lists.index import NOT_OPTED_IN, Ruling
-from raftcluster.mail.greylist.lists.patterns import covering_addresses, is_match, to_ascii
+from raftcluster.mail.greylist.lists.patterns import covering_addresses, to_ascii
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
 
 _PARTS = {

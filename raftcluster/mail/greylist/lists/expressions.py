@@ -8,11 +8,12 @@ call.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftcluster.mail.greylist import limits
+from raftcluster.mail.greylist.lists.literals import LiteralFilter, grams_of, required_literals
 
 LIST_EXPRESSION_STEPS: Final = 1_000
 """A compiled regular expression may have this many steps, which bounds its work per character."""
@@ -23,22 +24,39 @@ _ENDING_SIGNS: Final = 10
 """Only this many signs of each ending are compared. More would rule out few texts, and take longer to compile."""
 _UNKNOWN: Final = "\0" * _ENDING_SIGNS
 """These signs stand for the unknown beginning of a text."""
-_SET_EXPRESSIONS: Final = 50  # This many of the largest fit RE2's budget of 8 MiB for one automaton.
+_AUTOMATON_STEPS: Final = 50 * LIST_EXPRESSION_STEPS  # This many fit RE2's budget of 8 MiB for one automaton.
+_LEAST_STEPS: Final = 50
+"""The steps that even a shorter expression counts for.
+
+So an automaton has at most 1,000 expressions. RE2 keeps the interpreter's lock for the 30 ms in which it compiles them.
+"""
+_FEW_AUTOMATA: Final = 2
+"""So many automata are run without a look at the literals, which would cost more than it saves."""
+
+
+def find_problem(pattern: str) -> str:
+    """Return the reason why an expression cannot be used, or an empty text."""
+    return _examine(pattern)[1]
 
 
 @lru_cache(maxsize=limits.LIST_EXPRESSIONS)
-def find_problem(pattern: str) -> str:
-    """Return the reason why an expression cannot be used, or an empty text."""
+def _examine(pattern: str) -> tuple[int, str]:
+    """Return the steps of an expression, and the reason why it cannot be used."""
     import re2
 
     try:
-        size = re2.compile(pattern[1:-1], _options()).programsize
+        steps = re2.compile(pattern[1:-1], _options()).programsize
     except re2.error as error:
         text = error.args[0]
-        return text.decode("utf-8", "replace") if isinstance(text, bytes) else str(text)
-    if size > LIST_EXPRESSION_STEPS:
-        return f"it has {size} steps, more than {LIST_EXPRESSION_STEPS}"
-    return ""
+        return 0, text.decode("utf-8", "replace") if isinstance(text, bytes) else str(text)
+    return steps, f"it has {steps} steps, more than {LIST_EXPRESSION_STEPS}" if steps > LIST_EXPRESSION_STEPS else ""
+
+
+def is_match(pattern: str, text: str) -> bool:
+    """Return True if one expression is usable and matches. This is slow, because each call compiles it."""
+    import re2
+
+    return not find_problem(pattern) and re2.search(pattern[1:-1], text, _options()) is not None
 
 
 def required_ending(pattern: str) -> str:
@@ -56,39 +74,126 @@ def required_ending(pattern: str) -> str:
     return re.sub(r"(?<!\\)\.", _ANY, ending[1]).replace("\\", "")
 
 
+_Group = dict[str, tuple[int, tuple[str, ...]]]
+"""The steps and the required literals of expressions that are to share an automaton."""
+
+
+class _Automaton(NamedTuple):
+    """Expressions that RE2 tries in one pass."""
+
+    steps: dict[str, int]
+    """The steps of each expression."""
+    patterns: list[str]
+    """The expressions by their numbers in the automaton."""
+    match: Callable[[bytes], list[int] | None]
+    has_ending: Callable[[str], object]
+    """Given a text backwards, it returns None if that has the `required_ending` of no expression."""
+    literals: LiteralFilter | None
+    """None if the expressions have no `required_literals`. Such expressions have automata of their own."""
+
+
 class ExpressionSet:
-    """Expressions in order of precedence. One that cannot be used matches nothing."""
+    """Compiled expressions. One that cannot be used matches nothing."""
 
-    def __init__(self, patterns: Sequence[str]) -> None:
-        import re2
+    def __init__(
+        self,
+        patterns: Collection[str],
+        previous: ExpressionSet | None = None,
+        before_compiling: Callable[[int], None] = lambda left: None,
+    ) -> None:
+        """Compile the expressions, or take them over from an earlier set.
 
-        usable = [pattern for pattern in patterns if not find_problem(pattern)]
-        endings = sorted({required_ending(pattern)[-_ENDING_SIGNS:] for pattern in usable})
-        backwards = ("".join("." if sign == _ANY else rf"[{sign}\0]" for sign in reversed(each)) for each in endings)
-        self._has_ending = re.compile("|".join(backwards), re.DOTALL).match
-        self._automata: list[tuple[Any, list[str]]] = []
-        for start in range(0, len(usable), _SET_EXPRESSIONS):
-            automaton = re2.Set.SearchSet(_options())
-            own = usable[start : start + _SET_EXPRESSIONS]
-            for pattern in own:
-                automaton.Add(pattern[1:-1])
-            automaton.Compile()
-            self._automata.append((automaton, own))
+        An earlier automaton stays while it is at least half full of expressions that are still wanted. The others are
+        merged with the new expressions. So the cost follows the size of a change, and the automata remain few.
+
+        Args:
+            patterns: The expressions. It must be quick to test for one of them.
+            previous: An earlier set, which stays usable.
+            before_compiling: It is called before each new expression with the number of those left, and may raise.
+        """
+        self.unusable: set[str] = set() if previous is None else set(filter(patterns.__contains__, previous.unusable))
+        self.automata: list[_Automaton] = []
+        new = set(patterns) - self.unusable
+        sparse: list[_Automaton] = []
+        loose: dict[str, int] = {}
+        for automaton in () if previous is None else previous.automata:
+            wanted = {pattern: steps for pattern, steps in automaton.steps.items() if pattern in new}
+            new.difference_update(wanted)
+            if 2 * sum(wanted.values()) >= _AUTOMATON_STEPS:
+                self.automata.append(automaton)
+            elif wanted:
+                sparse.append(automaton)
+                loose |= wanted
+        if not new and len(sparse) <= _FEW_AUTOMATA and len(loose) == sum(len(each.patterns) for each in sparse):
+            self.automata += sparse
+        else:
+            self._add(loose, sorted(new), before_compiling)
+
+    def _add(self, loose: dict[str, int], new: list[str], before_compiling: Callable[[int], None]) -> None:
+        def with_steps() -> Iterator[tuple[str, int]]:
+            for done, pattern in enumerate(new):
+                before_compiling(len(new) - done)
+                steps, problem = _examine(pattern)
+                if problem:
+                    self.unusable.add(pattern)
+                else:
+                    yield pattern, max(steps, _LEAST_STEPS)
+            yield from loose.items()
+
+        before_compiling(len(new) + max(0, len(loose) - _AUTOMATON_STEPS // _LEAST_STEPS))
+        groups: dict[bool, _Group] = {False: {}, True: {}}
+        totals = {False: 0, True: 0}
+        for pattern, steps in with_steps():
+            literals = required_literals(pattern)
+            which = bool(literals)
+            if totals[which] + steps > _AUTOMATON_STEPS:
+                self.automata += _compile(groups[which])
+                groups[which], totals[which] = {}, 0
+            groups[which][pattern] = steps, literals
+            totals[which] += steps
+        for group in filter(None, groups.values()):
+            self.automata += _compile(group)
 
     def may_match(self, ending: str) -> bool:
-        """Return False if no expression matches any text in lower case that has this ending.
+        """Return False if no expression matches any text in lower case that has this ending."""
+        backwards = ending[::-1] + _UNKNOWN
+        return any(automaton.has_ending(backwards) for automaton in self.automata)
 
-        Callers test that first, because each call of RE2 lets other threads take the interpreter.
-        """
-        return self._has_ending(ending[::-1] + _UNKNOWN) is not None
+    def matching(self, text: str) -> list[str]:
+        """Return the expressions that match a text in lower case. Some may be left over from an earlier set."""
+        found: list[str] = []
+        backwards = text[::-1] + _UNKNOWN
+        automata = self.automata
+        if len(automata) > _FEW_AUTOMATA:
+            folded = text.casefold()
+            grams = grams_of(folded)
+            automata = [each for each in automata if each.literals is None or each.literals.passes(folded, grams)]
+        for _, patterns, match, has_ending, _ in automata:
+            # The ending is tested first, because each call of RE2 lets other threads take the interpreter.
+            if has_ending(backwards) and (numbers := match(text.encode())):
+                found += map(patterns.__getitem__, numbers)
+        return found
 
-    def first(self, text: str) -> str | None:
-        """Return the first expression that matches."""
-        for automaton, patterns in self._automata:
-            numbers: list[int] | None = automaton.Match(text.encode())
-            if numbers:
-                return patterns[min(numbers)]
-        return None
+
+def _compile(group: _Group) -> list[_Automaton]:
+    """Return one automaton for usable expressions, or several if they exceed RE2's budget of memory."""
+    import re2
+
+    patterns = list(group)
+    compiled = re2.Set.SearchSet(_options())
+    for pattern in patterns:
+        compiled.Add(pattern[1:-1])
+    try:
+        compiled.Compile()
+    except re2.error:
+        halves = (patterns[::2], patterns[1::2]) if len(patterns) > 1 else ()
+        return [each for half in halves for each in _compile({pattern: group[pattern] for pattern in half})]
+    endings = sorted({required_ending(pattern)[-_ENDING_SIGNS:] for pattern in patterns})
+    backwards = ("".join("." if sign == _ANY else rf"[{sign}\0]" for sign in reversed(each)) for each in endings)
+    has_ending = re.compile("|".join(backwards), re.DOTALL).match
+    steps, literals = zip(*group.values(), strict=True)
+    by_literals = LiteralFilter(literals) if all(literals) else None
+    return [_Automaton(dict(zip(patterns, steps, strict=True)), patterns, compiled.Match, has_ending, by_literals)]
 
 
 def load_re2() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import cached_property
 from itertools import chain, groupby, repeat
 from operator import itemgetter
@@ -35,6 +35,8 @@ Row = tuple[Any, ...]
 
 The garbage collector stops visiting plain tuples, but would visit named ones in each full pass.
 """
+TableKey = tuple[str, str]
+"""A list and a kind."""
 BLOCK_SHIFT: Final = 12
 
 
@@ -61,9 +63,9 @@ class KeyedEntries:
 
     def __init__(self, rows: Iterable[Row]) -> None:
         self.rows = tuple(rows)
-        self.literals: dict[tuple[str, str], dict[str, Row]] = {}
+        self.literals: dict[TableKey, dict[str, Row]] = {}
         """For each (list, kind), the entries by their patterns, with domains in ASCII."""
-        self.expressions: dict[tuple[str, str], dict[str, Row]] = {}
+        self.expressions: dict[TableKey, dict[str, Row]] = {}
         self.networks: dict[tuple[int, int], dict[int, Row]] = {}
         """For each (IP version, number of bits behind the prefix), the entries by their prefixes."""
         for (effect, kind), group in groupby(self.rows, itemgetter(0, 1)):
@@ -118,9 +120,17 @@ class ListIndex:
     """
 
     def __init__(
-        self, entries: Iterable[ListEntry], now: int, files: Iterable[KeyedEntries] = (), delimiters: str = ""
+        self,
+        entries: Iterable[ListEntry],
+        now: int,
+        files: Iterable[KeyedEntries] = (),
+        delimiters: str = "",
+        compile_set: Callable[[TableKey, Collection[str]], ExpressionSet] = lambda _, patterns: ExpressionSet(patterns),
     ) -> None:
-        """Besides `+`, each of `delimiters` begins the extension of a recipient."""
+        """Besides `+`, each of `delimiters` begins the extension of a recipient.
+
+        `compile_set` returns a set that has at least the given expressions of one list and kind.
+        """
         alive = [entry for entry in entries if entry.alive(now)]
         self.expires = min((entry.expires for entry in alive if entry.expires is not None), default=None)
         """When the first of them expires, in milliseconds of cluster time."""
@@ -129,19 +139,20 @@ class ListIndex:
             keyed.update(each)
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
         self._keyed = keyed
+        self.expression_sets = sets = {key: compile_set(key, rows) for key, rows in keyed.expressions.items()}
         self._with_listed_parts: dict[tuple[int, int], set[int]] = {}
         """Caches the prefixes for which `has_listed_part` is true, by IP version and number of bits behind them."""
         networks = _Networks(keyed)
         self.blocks = networks.blocks
         """The byte at `address >> BLOCK_SHIFT` is 0, or missing, if no entry matches an IPv4 client of that block."""
         self._client = networks.find
-        self._names = _Texts(keyed, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
+        self._names = _Texts(keyed, sets, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
         self._name = self._names.find_name
-        self._senders = _Texts(keyed, "rule", rules.SENDER, rules.SENDER_DOMAIN)
+        self._senders = _Texts(keyed, sets, "rule", rules.SENDER, rules.SENDER_DOMAIN)
         self.desk_entries = DeskEntries(alive)
         self.has_senders = not self._senders.is_empty
-        self._recipients = _Texts(keyed, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
-        self._opts = _Texts(keyed, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
+        self._recipients = _Texts(keyed, sets, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
+        self._opts = _Texts(keyed, sets, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._plain_clients: dict[str, str | None] = {}
         """The names of recent clients that match no entry, by address. Clients return, and most are on no list."""
         self._plain_recipients: set[bytes] = set()
@@ -276,14 +287,20 @@ class _Networks:
 class _Texts:
     """Finds the most specific entry about a name or an address."""
 
-    def __init__(self, keyed: KeyedEntries, which: str, kind: str, domain_kind: str, delimiters: str = "") -> None:
+    def __init__(
+        self,
+        keyed: KeyedEntries,
+        sets: dict[TableKey, ExpressionSet],
+        which: str,
+        kind: str,
+        domain_kind: str,
+        delimiters: str = "",
+    ) -> None:
         self._delimiters = delimiters
         self._literals = keyed.literals.get((which, kind), {})
         self._domains = keyed.literals.get((which, domain_kind), {})
         self._expressions = rows = keyed.expressions.get((which, kind), {})
-        # No expression is more specific than another one, so those that greylist go first.
-        order = sorted(rows, key=lambda pattern: (rows[pattern][0] in (rules.ALLOW, rules.OPT_OUT), pattern))
-        self._set = ExpressionSet(order) if order else None
+        self._set = sets.get((which, kind))
         self.is_empty = not (self._literals or self._domains or rows)
 
     def find_name(self, name: str | None) -> Row | None:
@@ -325,8 +342,10 @@ class _Texts:
         return (self._set is not None and self._set.may_match(ending)) or self._find_domain(domain) is not None
 
     def _find_wider(self, text: str, domain: str) -> Row | None:
-        if self._set is not None and self._set.may_match(text) and (expression := self._set.first(text)):
-            return self._expressions[expression]
+        if self._set is not None and (matching := self._set.matching(text)):
+            if rows := [self._expressions[pattern] for pattern in matching if pattern in self._expressions]:
+                # No expression is more specific than another one, so those that greylist go first.
+                return min(rows, key=lambda row: (row[0] in (rules.ALLOW, rules.OPT_OUT), row[2]))
         return self._find_domain(domain)
 
     def _find_domain(self, domain: str) -> Row | None:

@@ -11,7 +11,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.dns.nameservers import packed_address
 from raftcluster.mail.greylist.envelope.idn import to_ascii_address, to_ascii_domain
 from raftcluster.mail.greylist.lists import rules
-from raftcluster.mail.greylist.lists.expressions import ExpressionSet, find_problem
+from raftcluster.mail.greylist.lists.expressions import find_problem
 
 NUMBERS: Final = {str(number): number for number in range(256)}
 """Looking up an octet or a prefix length here is stricter and faster than calling `int`."""
@@ -64,8 +64,3 @@ def covering_addresses(address: str, delimiters: str = "") -> tuple[str, ...]:
     if "+" in local and (user := local.partition("+")[0]):
         return address, f"{user}@{domain}", f"{local}@", f"{user}@"
     return address, f"{local}@"
-
-
-def is_match(expression: str, text: str) -> bool:
-    """Return True if one regular expression matches. This is slow, because each call compiles it."""
-    return ExpressionSet([expression]).first(text) is not None

@@ -11,7 +11,8 @@ from functools import lru_cache
 from typing import Final
 
 from raftcluster.mail.greylist.lists import rules
-from raftcluster.mail.greylist.lists.patterns import is_match, to_ascii
+from raftcluster.mail.greylist.lists.expressions import is_match
+from raftcluster.mail.greylist.lists.patterns import to_ascii
 from raftcluster.mail.greylist.machine.rules import normal_sender
 
 _ATOM: Final = re.compile(

@@ -103,6 +103,9 @@ class Deciding(Protocol):
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         """Decide about a packed batch without waiting. `on_decided` gets each mail once, on any thread."""
 
+    def overdue(self, mail: Mail) -> Verdict:
+        """Return at once the degraded verdict for a mail that the node cannot decide in time."""
+
 
 def pick(items: Sequence[T], ats: Sequence[int]) -> Sequence[T]:
     """Return the items at these ascending indexes."""

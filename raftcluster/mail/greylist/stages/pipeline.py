@@ -17,7 +17,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch
-from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut
+from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut, Unscreened
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.stage4_review import Review
 from raftcluster.mail.greylist.verdict import Verdict
@@ -65,10 +65,12 @@ class Pipeline:
         for place, ruling in sorted_out.items():
             if isinstance(ruling, ConditionalExemption):
                 self._review.settle(ruling, batch.current, partial(_answer_place, on_answers, place), end)
+            elif isinstance(ruling, Unscreened):
+                answers[place] = self._decider.overdue(ruling.mail)
             else:
                 answers[place] = ruling
         if answers:
-            self.count_exempt([each for each in answers.values() if isinstance(each, Verdict)])
+            self.count_exempt([each for each in answers.values() if isinstance(each, Verdict) and not each.degraded])
             on_answers(list(answers), list(answers.values()))
 
     def count_exempt(self, verdicts: Sequence[Verdict]) -> None:

@@ -1,8 +1,9 @@
-"""Stage 1 sorts out the mail that needs no record. Each mail is one of four kinds:
+"""Stage 1 sorts out the mail that needs no record. Each mail is one of five kinds:
 
 * It is *invalid*, and is answered with `Rejected`.
 * It is *exempt*, and passes with a reason. `Rules.rule` has the order of the reasons.
 * It is exempt unless DNS objects. That is a `ConditionalExemption`, which stage 4 settles.
+* It is `Unscreened`, because the node has yet to index its lists. It gets a degraded verdict.
 * It is *to be decided*, and joins the batch, with what this node already knows about it.
 
 No rule concerns most mail. The `Sieve` finds the rest, so that only those mails are looked at one by one.
@@ -31,8 +32,8 @@ from raftcluster.mail.greylist.exempt.built_in import (
     suspicion,
 )
 from raftcluster.mail.greylist.limits import CHECK_PARTS
-from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.lists.index import ALLOWED, BLOCK_SHIFT, LISTED, SILENT, ListIndex
+from raftcluster.mail.greylist.lists.indexer import NOT_READY, ListIndexer
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, network_of, normal_sender
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
@@ -55,14 +56,20 @@ class ConditionalExemption(NamedTuple):
     question: DnsQuestion
 
 
-SortedOut = dict[int, Rejected | Verdict | ConditionalExemption]
+class Unscreened(NamedTuple):
+    """A mail that cannot be compared with the lists yet."""
+
+    mail: Mail
+
+
+SortedOut = dict[int, Rejected | Verdict | ConditionalExemption | Unscreened]
 """The mails that are not to be decided, by their ascending places."""
 
 
 class Screen:
     """Screens lists of mails by the settings, the lists and the members' addresses. Any thread may call it."""
 
-    def __init__(self, lists: GreylistLists, dns: DnsChecks | None) -> None:
+    def __init__(self, lists: ListIndexer, dns: DnsChecks | None) -> None:
         self._lists = lists
         self._dns = dns
         self.members: frozenset[str] = frozenset()
@@ -73,6 +80,8 @@ class Screen:
     def screen(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
         """Return the batch of the mails that are to be decided, and what has become of the others."""
         index = self._lists.index()
+        if index is NOT_READY:
+            return MailBatch(current, [], [], []), dict(enumerate(map(_without_lists, mails)))
         rules, sieve = self._latest
         if rules.current is not current or rules.index is not index or rules.members is not self.members:
             rules, sieve = self._latest = self._make_rules(current, index)
@@ -221,6 +230,15 @@ class Sieve:
 def exempt(reason: str) -> Verdict:
     """Return the verdict of the mail that is exempt for this reason."""
     return Verdict(action=PASS, reason=reason)
+
+
+def _without_lists(mail: Mail) -> Rejected | Verdict | Unscreened:
+    """Apply the rules that go before the lists."""
+    try:
+        valid_recipient(mail)
+    except Rejected as error:
+        return error
+    return exempt(AUTHENTICATED) if mail.authenticated else Unscreened(mail)
 
 
 def _unless_dns_objects(mail: Mail, reason: str, question: DnsQuestion | None) -> Verdict | ConditionalExemption:

@@ -1,0 +1,327 @@
+"""Keeps a node's index of the lists up to date, without making checks wait for long.
+
+Indexing the largest lists takes about a second, and compiling their regular expressions more than ten. So the work is
+divided like this:
+
+1. The indexer's thread builds a new index after each change, whether or not there are checks.
+2. A check that finds the index behind builds it itself if that is little work, as it is at most sites. Otherwise it
+   waits briefly for the thread, and then goes on with the previous index.
+3. A call that changes the lists builds the index before it returns, unless that is little work. So the next check on
+   its node always sees the change.
+4. After a start or a long absence, the previous index is *outdated*: it would give wrong verdicts. Checks then get
+   `NOT_READY` until the new one is built, and are answered as the setting `on_unavailable` says.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftcluster.errors import Unavailable
+from raftcluster.internal import limits
+from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.own_state import reading_own_state
+from raftcluster.internal.waiting.flags import Flag
+from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS, BriefReads
+from raftcluster.mail.greylist.lists import file_tables, machine
+from raftcluster.mail.greylist.lists.expressions import ExpressionSet
+from raftcluster.mail.greylist.lists.file_tables import ListFile
+from raftcluster.mail.greylist.lists.index import KeyedEntries, ListIndex, TableKey
+from raftcluster.mail.greylist.lists.machine import NAME
+from raftcluster.mail.greylist.lists.rules import ListEntry
+from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
+
+CLOCK_SECONDS: Final = 60.0
+"""While an entry has a lifetime, the node reads the cluster time at least this often.
+
+In this time, its own clock and the cluster's drift apart by at most 3 s (`limits.CLOCK_SLEW`).
+"""
+RETRY_SECONDS: Final = 1.0
+"""The lists are read again this long after a read that has failed, or that had to guess the time."""
+BRIEF_FILE_ENTRIES: Final = 10_000
+"""A check builds the index itself only if the files together have at most this many entries."""
+BRIEF_EXPRESSIONS: Final = 100
+"""A check compiles at most this many new regular expressions of one kind itself."""
+OUTDATED_SECONDS: Final = 60.0
+"""An index is outdated if it lacks a change that is older than this when the node learns of it."""
+OUTDATED_WAIT_SECONDS: Final = 1.0
+"""Checks wait this long for the replacement of an outdated index, which leaves them time to be decided."""
+THREAD_SHARE: Final = 0.25
+"""During a series of changes, the indexer's thread works for this share of the time."""
+LONGEST_REST_SECONDS: Final = 1.0
+
+NOT_READY: Final = ListIndex((), 0)
+"""Takes the place of an outdated index. No verdict may rest on it."""
+
+
+class Contents(NamedTuple):
+    """The lists at one revision."""
+
+    revision: int
+    entries: list[ListEntry]
+    """The entries that belong to no file, including expired ones."""
+    files: dict[ListFile, KeyedEntries]
+    lookup: ListIndex
+    delimiters: str = ""
+    is_guess: bool = False
+    """True if a guessed time has decided which of the entries have expired."""
+
+    def is_current(self, revision: int, reading: ClockReading, delimiters: str) -> bool:
+        if (self.is_guess and not reading.is_guess) or self.delimiters != delimiters:
+            return False
+        return self.revision >= revision and (self.lookup.expires is None or reading.now < self.lookup.expires)
+
+
+class _Stored(NamedTuple):
+    """What one read has found in the tables."""
+
+    revision: int
+    reading: ClockReading
+    parts: dict[ListFile, list[bytes]]
+    """The packed parts of each file. They are left out for a file that is indexed already."""
+
+
+class _Handover(NamedTuple):
+    """Work that a check has left to the indexer's thread."""
+
+    until: float
+    """The moment of `time.monotonic()` from which checks no longer wait for it."""
+    done: Flag
+
+
+class _TooMuchWork(Exception):
+    """Building the index would take too long for a check."""
+
+
+class ListIndexer(Background):
+    """Holds the index of one node. Any thread may call it. Until `start`, checks build every index themselves."""
+
+    def __init__(
+        self,
+        host: Host,
+        brief_reads: BriefReads | None = None,
+        clock: LocalClock | None = None,
+        is_tick_thread: Callable[[], bool] = lambda: False,
+    ) -> None:
+        super().__init__("lists", postpone_seconds=RETRY_SECONDS)
+        self.clock = clock or LocalClock()
+        self.speak = True
+        """False if there is certainly no entry."""
+        self._host = host
+        self._brief_reads = brief_reads or BriefReads()
+        self._is_tick_thread = is_tick_thread
+        # Both locks are reentrant, because a signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Held only for moments, since the tick thread makes checks, too.
+        self._building = threading.RLock()  # Keeps threads from repeating a long build. Checks do without it.
+        self._contents = Contents(-1, [], {}, ListIndex((), 0))
+        self._delimiters = ""
+        # Each change replaces the token `_applied`. The index is current while `_indexed` is the same object.
+        self._applied = object()
+        self._indexed = object()
+        self._least_revision = -1  # An index of an earlier revision is outdated.
+        self._own_revision = -1  # The latest change of this node whose call has returned.
+        self._handover: _Handover | None = None
+        self._retry_at = 0.0
+        self._expiry_check_at: float | None = None
+        host.on_apply(NAME, lambda index: self._note_change())
+
+    # ---- For checks
+
+    def index(self) -> ListIndex:
+        """Return the index for a check, or `NOT_READY`. This waits only after a change or an expiry, and briefly."""
+        if self.speak and self.due:
+            self.refresh()
+            if self._is_outdated() and self._handover is None and self.due:  # Further changes have come meanwhile.
+                self.refresh()
+        contents = self._contents
+        return contents.lookup if contents.revision >= self._least_revision else NOT_READY
+
+    @property
+    def due(self) -> bool:
+        """True if `refresh` has something to do."""
+        if self._indexed is not self._applied:
+            return time.monotonic() >= self._retry_at
+        return self._expiry_check_at is not None and time.monotonic() > self._expiry_check_at
+
+    def refresh(self) -> None:
+        """Index the entries that are in force now. If that fails or takes long, the previous index stays for now."""
+        handover = self._update_or_hand_over()
+        if handover is not None and (left := handover.until - time.monotonic()) > 0 and not self._is_tick_thread():
+            handover.done.wait(left)
+
+    def _update_or_hand_over(self) -> _Handover | None:
+        if self._handover is None:
+            try:
+                self._brief_reads.run(partial(self._update, is_brief=self._thread is not None))
+            except CANNOT_DECIDE:
+                self._retry_at = time.monotonic() + RETRY_SECONDS
+            except _TooMuchWork:
+                self._hand_over()
+        return self._handover
+
+    def _hand_over(self) -> None:
+        self._least_revision = max(self._least_revision, self._own_revision)
+        seconds = OUTDATED_WAIT_SECONDS if self._is_outdated() else BRIEF_READ_SECONDS
+        with self._lock:
+            self._handover = self._handover or _Handover(time.monotonic() + seconds, Flag())
+        self.wake()
+
+    def _is_outdated(self) -> bool:
+        return self._contents.revision < self._least_revision
+
+    # ---- For callers that may wait
+
+    def read(self, consistency: Consistency = "local") -> tuple[Contents, int]:
+        """Return the current lists and the present time. Raises `Unavailable`."""
+        return self._read(limits.CALL_SECONDS, consistency, is_brief=False)
+
+    def wait_ready(self, seconds: float) -> None:
+        """Wait at most `seconds` until checks can use the lists."""
+        end = time.monotonic() + seconds
+        while self.due and (handover := self._update_or_hand_over()) is not None and self._is_outdated():
+            if (left := end - time.monotonic()) <= 0 or self._closed.is_set():
+                return
+            handover.done.wait(min(left, RETRY_SECONDS))
+
+    def note_own_change(self, revision: int, *, may_be_large: bool) -> None:
+        """Make sure that the next check sees a change that this node has just committed."""
+        self._note_change()  # The result of a command may come before the notification.
+        if may_be_large or self._handover is not None or _is_large(self._contents.files):
+            with suppress(*CANNOT_DECIDE):  # The change has been made all the same.
+                self._update(limits.CALL_SECONDS, is_brief=False)
+        self._own_revision = max(self._own_revision, revision)
+
+    def use_delimiters(self, delimiters: str) -> None:
+        """Let each of these signs begin a recipient's extension, besides `+`."""
+        if delimiters != self._delimiters:
+            self._delimiters = delimiters
+            self._note_change()
+
+    def read_entries(self, deadline: float = limits.CALL_SECONDS) -> list[ListEntry]:
+        """Return the stored entries that belong to no file. Raises `Unavailable`."""
+        found: list[ListEntry] = []
+        after = b""
+
+        def read(tables: ReadTables, now: int) -> tuple[list[ListEntry], bytes]:
+            return machine.read_entries(tables, after, limits.SCAN_ROWS)
+
+        while True:
+            page, after = self._host.query(NAME, read, deadline=deadline)
+            found += page
+            if len(page) < limits.SCAN_ROWS:
+                return found
+
+    # ---- Building
+
+    def _note_change(self) -> None:
+        self._applied = object()
+        self.speak = True
+        self.wake()
+
+    def _step(self) -> float:
+        began = time.thread_time()
+        with reading_own_state():
+            self._update(limits.CALL_SECONDS, is_brief=False)
+        self._closed.wait(rest_after(time.thread_time() - began, THREAD_SHARE, LONGEST_REST_SECONDS))
+        return UNTIL_WOKEN
+
+    def _update(self, deadline: float, *, is_brief: bool) -> None:
+        """Bring the index up to date, and note until when it is current."""
+        applied = self._applied  # Taken before the read, so that a change during it is not lost.
+        _, now = self._read(deadline, "local", is_brief=is_brief)
+        with self._lock:
+            index = self._contents.lookup
+            self._indexed = applied
+            left = None if index.expires is None else min((index.expires - now) / 1000, CLOCK_SECONDS)
+            if self._contents.is_guess:
+                left = RETRY_SECONDS
+            self._expiry_check_at = None if left is None else time.monotonic() + left
+            self.speak = not index.empty or self._contents.is_guess
+            if applied is not self._applied:  # Checked last, so that a change between the two lines is not lost.
+                self.speak = True
+            if self._handover is not None:
+                self._handover.done.set()
+                self._handover = None
+
+    def _read(self, deadline: float, consistency: Consistency, *, is_brief: bool) -> tuple[Contents, int]:
+        """Return the lists and the present time. With `is_brief` this may raise `_TooMuchWork`."""
+        known = self._contents
+        stored = self._host.query(
+            NAME, partial(self._read_stored, known, is_brief), consistency=consistency, deadline=deadline
+        )
+        if stored is None:
+            raise _TooMuchWork
+        if not self._needs_build(stored):
+            return self._contents, stored.reading.now
+        entries = self.read_entries(deadline)
+        if is_brief or self._is_tick_thread():
+            self._build(known, stored, entries, _refuse_many if is_brief else self._refuse_if_closed)
+        else:
+            with self._building:
+                if self._needs_build(stored):  # Another thread may have been faster.
+                    self._build(known, stored, entries, self._refuse_if_closed)
+        return self._contents, stored.reading.now
+
+    def _read_stored(self, known: Contents, is_brief: bool, tables: ReadTables, now: int) -> _Stored | None:
+        """Read on the tick thread. Return None if `is_brief` is set, and large lists have to be indexed."""
+        revision, reading = machine.read_revision(tables), self.clock.read(now)
+        if known.is_current(revision, reading, self._delimiters):
+            return _Stored(revision, reading, {file: [] for file in known.files})
+        if not self._is_outdated() and _is_far_behind(self._contents.revision, revision, tables, reading.now):
+            self._least_revision = revision
+        files = file_tables.read_files(tables)
+        if is_brief and _is_large(files):
+            return None
+        parts = {file: [] if file in known.files else file_tables.read_parts(tables, file.version) for file in files}
+        return _Stored(revision, reading, parts)
+
+    def _needs_build(self, stored: _Stored) -> bool:
+        contents = self._contents
+        is_newer = contents.revision > stored.revision
+        return not is_newer and not contents.is_current(stored.revision, stored.reading, self._delimiters)
+
+    def _build(
+        self, known: Contents, stored: _Stored, entries: list[ListEntry], before_compiling: Callable[[int], None]
+    ) -> None:
+        """Build and publish an index. It takes over the files and expressions that have not changed."""
+        latest, delimiters = self._contents, self._delimiters
+        indexed = known.files | latest.files
+        files = {file: indexed.get(file) or KeyedEntries.from_file(file, parts) for file, parts in stored.parts.items()}
+
+        def compile_set(key: TableKey, patterns: Collection[str]) -> ExpressionSet:
+            return ExpressionSet(patterns, latest.lookup.expression_sets.get(key), before_compiling)
+
+        index = ListIndex(entries, stored.reading.now, files.values(), delimiters, compile_set)
+        is_guess = stored.reading.is_guess and any(entry.expires is not None for entry in entries)
+        with self._lock:
+            if self._needs_build(stored):
+                self._contents = Contents(stored.revision, entries, files, index, delimiters, is_guess)
+
+    def _refuse_if_closed(self, expressions: int) -> None:
+        if self._closed.is_set():
+            raise Unavailable("the node stops", subject="greylist lists", remedy="ask another node")
+
+
+def _refuse_many(expressions: int) -> None:
+    if expressions > BRIEF_EXPRESSIONS:
+        raise _TooMuchWork
+
+
+def _is_large(files: Collection[ListFile]) -> bool:
+    return sum(file.entries for file in files) > BRIEF_FILE_ENTRIES
+
+
+def _is_far_behind(indexed: int, stored: int, tables: ReadTables, now: int) -> bool:
+    """Return True if an index of the revision `indexed` lacks more than the latest changes."""
+    if indexed < 0 or (indexed == 0 and stored > 1):  # The node has just started, or just joined.
+        return stored > 0
+    missing = machine.read_changes(tables, indexed, 1)
+    return bool(missing) and now - missing[0].time > 1000 * OUTDATED_SECONDS

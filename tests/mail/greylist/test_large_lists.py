@@ -1,0 +1,122 @@
+"""Checks are answered while a real node compiles its lists, and none gets a verdict that the lists contradict.
+
+The tests hold up RE2's compiler, which stands for the seconds that the largest lists take.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+import re2
+
+from raftcluster.mail.policy.server import PolicyServer
+from raftcluster.testing import Cluster
+from tests.support.helpers import PATIENCE_SECONDS, eventually
+from tests.support.policy_client import PolicyClient
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+_senders = count()
+
+
+@contextmanager
+def hanging_compiler() -> Iterator[threading.Event]:
+    """Hold up each thread that compiles expressions. The event is set once there is one."""
+    hangs, goes_on = threading.Event(), threading.Event()
+    compile_set = re2.Set.Compile
+
+    def hang(automaton: Any) -> None:
+        hangs.set()
+        assert goes_on.wait(PATIENCE_SECONDS), "a check has waited for the compiler"
+        compile_set(automaton)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(re2.Set, "Compile", hang)
+        try:
+            yield hangs
+        finally:
+            goes_on.set()
+
+
+def firms(folder: Path, name: str) -> Path:
+    (folder / name).write_text("".join(f"/^mail\\d+\\.{name}{number}\\.(com|net)$/\n" for number in range(200)))
+    return folder / name
+
+
+def reason(caller: Any, client_name: str, **fields: Any) -> str:
+    """Check a new triplet through a node or a worker."""
+    mail = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": f"r{next(_senders)}@example.org"}
+    verdict = caller.greylist.check(**mail, client_name=client_name, **fields)
+    return "degraded" if verdict.degraded else verdict.reason
+
+
+def test_checks_go_on_during_changes_and_see_each_one_that_has_returned(tmp_path: Path) -> None:
+    with Cluster(1, replay=False) as cluster, ThreadPoolExecutor(1) as administrator:
+        node, worker = cluster[0], cluster.worker(0)
+        lists = node.greylist.lists
+        lists.load(firms(tmp_path, "first"))
+        assert reason(node, "mail1.first7.com") == "allowed"
+
+        with hanging_compiler() as hangs:
+            lists.add("allow", "client-name", "partner.example")
+            assert reason(node, "mx.partner.example") == "allowed"
+            assert lists.test("192.0.2.7", "", "r@d", client_name="mail1.first7.com")["rule"] == "allowed"
+            lists.remove("allow", "client-name", "partner.example")
+            assert reason(worker, "mx.partner.example") == "new"
+            assert not hangs.is_set()
+
+            loading = administrator.submit(lists.load, firms(tmp_path, "second"))
+            assert hangs.wait(PATIENCE_SECONDS)
+            for caller in (node, worker):
+                assert [reason(caller, name) for name in ("mail1.first7.com", "other.example")] == ["allowed", "new"]
+            with closing(PolicyServer(node.greylist, "inet:127.0.0.1:0", deadline=60)) as server:
+                server.start()
+                with PolicyClient(server.address) as postfix:
+                    assert postfix.ask().startswith("DEFER_IF_PERMIT 4.2.0")
+            assert not loading.done()
+        loading.result()
+        assert reason(worker, "mail1.second7.com") == "allowed"
+        lists.drop("first")
+        assert reason(worker, "mail1.first7.com") == "new"
+
+
+def test_a_node_that_has_started_gives_no_verdict_without_its_lists(tmp_path: Path) -> None:
+    with Cluster(1, replay=False) as cluster:
+        cluster[0].greylist.lists.load(firms(tmp_path, "first"))
+        cluster.stop(0)
+        with hanging_compiler() as hangs:
+            node = cluster.start(0, ready_seconds=0)
+            assert hangs.wait(PATIENCE_SECONDS)
+            assert [reason(node, name) for name in ("mail1.first7.com", "other.example")] == ["degraded"] * 2
+            assert reason(node, "other.example", authenticated=True) == "authenticated"
+            stats = node.greylist.stats()
+            assert (stats["degraded"]["pass"], stats["exempt"]) == (2, {"authenticated": 1})
+        node.wait_ready(PATIENCE_SECONDS)
+        assert [reason(node, name) for name in ("mail1.first7.com", "other.example")] == ["allowed", "new"]
+
+
+@pytest.mark.parametrize(("absence", "meanwhile"), [(0, "new"), (3_600, "degraded")])
+def test_a_member_keeps_its_previous_lists_unless_they_are_outdated(
+    tmp_path: Path, absence: int, meanwhile: str
+) -> None:
+    with Cluster(3, replay=False) as cluster:
+        lists, member = cluster[0].greylist.lists, cluster[2]
+        lists.add("allow", "client-name", "partner.example")
+        eventually(lambda: reason(member, "mx.partner.example") == "allowed")
+        cluster.partition([0, 1], [2])
+        lists.load(firms(tmp_path, "first"))
+        eventually(lambda: reason(cluster[1], "mail1.first7.com") == "allowed")
+        if absence:
+            cluster.advance(absence)
+        with hanging_compiler() as hangs:
+            cluster.heal()
+            assert hangs.wait(PATIENCE_SECONDS)  # The member begins without being asked by a check.
+            eventually(lambda: reason(member, "mail1.first7.com") == meanwhile)
+        eventually(lambda: reason(member, "mail1.first7.com") == "allowed")
