@@ -47,6 +47,8 @@ Hold = Callable[[Envelope, bytearray], str]
 _ARGUMENT: Final = re.compile(r'(FROM|TO): ?<((?:"(?:[^"\\]|\\.)*"|[^">])*)>((?: .*)?)', re.IGNORECASE)
 _HOLDING_THREADS: Final = 8
 """This many messages that have arrived are stored at once."""
+LMTP_CONNECTIONS: Final = 128
+"""The receiver keeps this many connections. By default, Postfix opens up to 20."""
 _BUSY: Final = "too many messages are arriving at once"
 _LINE_BYTES: Final = 4 * core_limits.KIB
 """Of a command: it holds the longest address with all parameters."""
@@ -108,8 +110,10 @@ class LmtpReceiver:
         intake = self._intake
         deferrals = QuietLog(log)
         threads = ThreadPool(_HOLDING_THREADS, "raftcluster-holding")
+        connections: dict[_Connection, None] = {}
         server = await self._loop.create_server(
-            lambda: _Connection(self._hold, intake, deferrals, threads, self._job, self._loop), sock=self._listener
+            lambda: _Connection(self._hold, intake, deferrals, threads, self._job, self._loop, connections),
+            sock=self._listener,
         )
         loop_watch = self._loop.create_task(watch_loop(self._job))
         await self._stop.wait()
@@ -137,7 +141,9 @@ class _Connection(LMTP):
         threads: ThreadPool,
         job: Job,
         loop: asyncio.AbstractEventLoop,
+        connections: dict[_Connection, None],
     ) -> None:
+        """`connections` holds all open ones, beginning with the one whose last transaction began longest ago."""
         super().__init__(
             _Handler(deferrals, job),
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
@@ -154,8 +160,32 @@ class _Connection(LMTP):
         self._deferrals = deferrals
         self.held = Envelope("")
         self._bytes = 0
+        self._connections = connections
+        self.has_message = False
+        """True while a message is being read or stored."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Make room if there are too many, so that idle clients neither use up descriptors nor lock Postfix out."""
+        super().connection_made(transport)
+        self._connections[self] = None
+        if len(self._connections) > LMTP_CONNECTIONS:
+            next(each for each in self._connections if not each.has_message).evict()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._connections.pop(self, None)
+        super().connection_lost(error)
+
+    def evict(self) -> None:
+        """Close the connection with a temporary failure, even if its client does not read."""
+        del self._connections[self]
+        self._deferrals.warning(f"more than {LMTP_CONNECTIONS} LMTP connections; the oldest idle one is closed", "421")
+        assert isinstance(self.transport, asyncio.Transport)
+        self.transport.write(b"421 4.3.2 too many connections, try again later\r\n")
+        self.transport.abort()
 
     async def smtp_MAIL(self, arg: str | None) -> None:  # noqa: N802
+        if self in self._connections:
+            self._connections[self] = self._connections.pop(self)
         if not await self.check_helo_needed("LHLO"):
             await self.push(self._answer(self._mail, "FROM", arg, "5.1.7"))
 
@@ -176,10 +206,14 @@ class _Connection(LMTP):
             self._job.note_failure(_BUSY)
             await self.push(_deferral(self._deferrals, "451 4.3.2", _BUSY))
         else:
-            with self._intake.message() as message:
-                await self.push("354 End data with <CR><LF>.<CR><LF>")
-                await self._read(message)
-                reply = await self._store(message)
+            self.has_message = True
+            try:
+                with self._intake.message() as message:
+                    await self.push("354 End data with <CR><LF>.<CR><LF>")
+                    await self._read(message)
+                    reply = await self._store(message)
+            finally:
+                self.has_message = False
             self._set_post_data_state()  # type: ignore[no-untyped-call]
             await self.push("\r\n".join([reply] * len(self.held.recipients)))  # LMTP answers for each recipient.
 

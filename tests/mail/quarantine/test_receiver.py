@@ -228,6 +228,20 @@ def test_one_message_too_many_is_deferred_until_another_has_ended(receiver: Rece
     assert receiver.held == [b"whole\r\n"]
 
 
+def test_idle_connections_give_way_to_new_ones_and_a_message_does_not(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftcluster.mail.quarantine.receiver.LMTP_CONNECTIONS", 3)
+    sending, reused, idle = (receiver.connect() for _ in range(3))
+    assert begin(sending) == 354
+    assert send(reused, b"first\r\n") == 250
+    assert send(receiver.connect(), b"second\r\n") == 250
+    assert idle.getreply()[0] == 421
+    sending.send(b"third\r\n" + END)
+    assert sending.getreply()[0] == 250
+    assert send(reused, b"fourth\r\n") == 250
+
+
 def test_a_message_is_deferred_while_others_take_the_memory(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
