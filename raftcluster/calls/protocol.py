@@ -110,6 +110,16 @@ class FrameReader:
             raise FrameError("a malformed frame", subject="frame")
         return messages
 
+    def take_awaited(self) -> bytes | None:
+        """Remove the frame that `next` has waited for, and return it packed. Return None if it is not whole yet."""
+        end = LENGTH_BYTES + self.size
+        if len(self._buffer) < end:
+            return None
+        body = bytes(memoryview(self._buffer)[LENGTH_BYTES:end])
+        del self._buffer[:end]
+        self.size = 0
+        return body
+
 
 def frames(packed: Iterable[bytes]) -> Iterator[bytes]:
     """Yield packed messages in as few frames as possible."""

@@ -17,7 +17,7 @@ from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.calls.remote_tables import Read, run_query
 from raftcluster.codec import Value
 from raftcluster.config import remote as config
-from raftcluster.errors import Rejected
+from raftcluster.errors import FrameError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.host import Completion, Consistency
@@ -37,6 +37,11 @@ CALLS: Final = CallTable()
 SHARED_TABLES: Final = (CALLS, config.CALLS, leases.CALLS, notifications.CALLS)
 """The tables of this module and of the parts of the core that it offers."""
 
+QUERY_READS: Final = 16_384
+"""One query of a worker may make this many reads, during which the tick thread does nothing else.
+
+A worker repeats all earlier reads with each further one, so it takes many minutes to get near this number.
+"""
 _PRIVATE_MACHINES: Final = ("cluster", "config", "notifications")
 """Other processes reach these state machines of the core only through their calls. Workers drive leases themselves."""
 
@@ -81,7 +86,17 @@ def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Itera
         raise Rejected(f"the tables of {machine} are not read by workers", subject=machine, remedy="use its methods")
 
     def read(tables: ReadTables, now: int) -> Value:
-        return [now, [_row(tables, *each) for each in reads]]
+        if len(reads) > QUERY_READS:
+            raise Rejected(f"{len(reads)} reads in one query", subject="query", remedy=f"make at most {QUERY_READS}")
+        rows = []
+        size = 0
+        for each in reads:
+            rows.append(found := _row(tables, *each))
+            size += _least_packed_size(found)
+            if size > limits.FRAME_BYTES:  # The answer could not be sent, so the tick thread need not go on.
+                text = f"{size} bytes or more, a frame has at most {limits.FRAME_BYTES}"
+                raise FrameError(text, subject="frame", remedy="ask for less at once, or in the node's own process")
+        return [now, rows]
 
     try:
         yield read
@@ -97,6 +112,13 @@ def _row(tables: ReadTables, table: str, key: bytes, *scan: Value) -> Value:
     if limit > limits.SCAN_ROWS:
         raise Rejected(f"{limit} rows at once", subject=table, remedy=f"scan at most {limits.SCAN_ROWS}")
     return tables.scan(table, key, stop, limit)
+
+
+def _least_packed_size(found: Value) -> int:
+    """Return a lower bound for the size of a result of `_row` in an answer."""
+    if found is None or isinstance(found, bytes):
+        return len(found or b"")
+    return sum(len(key) + len(row) + 5 for key, row in found)  # A pair has three headers.
 
 
 def _changes(node: Any, *, machine: str) -> AsyncIteration[bool]:

@@ -25,6 +25,7 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Coroutine, Mapping
+from concurrent.futures import Future
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -71,11 +72,12 @@ from raftcluster.internal.waiting.aio import (
     watch_loop,
 )
 from raftcluster.leases import machine as lease
-from raftcluster.server import access, admin, api, open_files
+from raftcluster.server import access, admin, api, large_frames, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
 from raftcluster.server.config_cache import CacheKey, ConfigCache
 from raftcluster.server.key_rights import KeyRights, RestrictedConfig, RestrictedOwner
+from raftcluster.server.large_frames import LargeFrame, RefusedCall
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
@@ -165,6 +167,7 @@ class CallServer:
         self._job = Job(self._supervision.jobs, f"calls on the {name} socket are not answered", probe=self._probe)
         self._cache = ConfigCache(getattr(node, "_change_count", None))
         self._facts_thread = ThreadPool(1, f"{self._name}-facts")
+        self._frames_thread = ThreadPool(1, f"{self._name}-frames")
         self._threads = ThreadPool(2 * self.threads, self._name)
         """Half of these are for the reads that need no quorum, which therefore never wait behind calls that do."""
         self._signatures: dict[str, inspect.Signature] = {}
@@ -222,7 +225,7 @@ class CallServer:
             self._thread = None
             thread.run(self._shut())
             thread.close()
-            for pool in (self._threads, self._facts_thread):
+            for pool in (self._threads, self._facts_thread, self._frames_thread):
                 pool.shutdown(cancel_futures=True)
 
     def facts(self) -> dict[str, Value]:
@@ -293,6 +296,24 @@ class CallServer:
             self._log.warning("client: %s", message)
 
     # ---- Inside, on the loop's thread
+
+    def _decode(self, body: bytes) -> Future[LargeFrame | RefusedCall]:
+        try:
+            return self._frames_thread.submit(large_frames.decode, body, self._takes_any_size)
+        except RuntimeError:  # The system has no thread.
+            decoded: Future[LargeFrame | RefusedCall] = Future()
+            decoded.set_result(large_frames.decode(body, self._takes_any_size))
+            return decoded
+
+    def _takes_any_size(self, name: str) -> bool:
+        """Return True for a call that may succeed with any number of containers. Any thread may call this.
+
+        These are the calls of a program's extensions, and a transaction, whose conditions have no common limit.
+        """
+        offered = self._calls.get(name)
+        if offered is None or offered.owner is self._node:
+            return offered is not None and name == "config.transact"
+        return not type(offered.owner).__module__.startswith("raftcluster.")
 
     def _find(self, message: CallRequest) -> OfferedCall:
         """Return the call that a client asks for. Raises `Rejected` for an unknown one."""
@@ -532,7 +553,7 @@ class CallServer:
             if len(self._connections) >= WORKER_CONNECTIONS:
                 sock = open_files.beyond_select(sock)
             connection = ClientConnection(self, self._traffic, sock)
-            connection.start()
+            connection.start(is_surplus=len(self._connections) >= self.connections + REFUSED_CONNECTIONS)
             if connection.is_refused:
                 self._connections.discard(connection)
                 self._refused.append(connection)
@@ -544,7 +565,7 @@ class CallServer:
 
     async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._traffic = Traffic(self._advance_queues, getattr(self._node, "_applied_index", lambda: 0))
+        self._traffic = Traffic(self._advance_queues, getattr(self._node, "_applied_index", lambda: 0), self._decode)
         self._mailbox = Mailbox(loop, self._on_answer, self._traffic.run_steps)
         self._queues = _Queues(
             calls=CallQueue(self.threads, "calls"),

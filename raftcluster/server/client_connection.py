@@ -6,6 +6,7 @@
 3. A malformed or incomplete frame, and a client that does not read, end the connection. Its streams end; its calls are
    still executed.
 4. An idle connection has no buffer. The large frames that are arriving on all connections have a common limit.
+5. The largest frames are decoded on another thread (`large_frames`). Their connection is not read meanwhile.
 
 The socket is used without a transport of asyncio, which costs more for each call and for each connection.
 """
@@ -17,6 +18,7 @@ import logging
 import math
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Final, Protocol
 
 from raftcluster.calls import control_protocol_0_1
@@ -42,6 +44,7 @@ from raftcluster.calls.protocol import (
 from raftcluster.codec import Value, unpack
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError
 from raftcluster.internal import forks, limits
+from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, RefusedCall
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0
@@ -73,13 +76,20 @@ class Server(Protocol):
 class Traffic:
     """What the connections of one socket share. Only the loop's thread may use it."""
 
-    def __init__(self, on_drained: Callable[[], None], applied_index: Callable[[], int]) -> None:
-        """Take two functions of the server.
+    def __init__(
+        self,
+        on_drained: Callable[[], None],
+        applied_index: Callable[[], int],
+        decode: Callable[[bytes], Future[LargeFrame | RefusedCall]],
+    ) -> None:
+        """Take three functions of the server.
 
         Args:
             on_drained: It is called when a client that had fallen behind has taken all its answers, or has gone.
             applied_index: It returns the last index of the log that the node has applied, without waiting.
+            decode: It begins to decode a large frame on another thread.
         """
+        self.decode = decode
         self.on_drained = on_drained
         self.applied_index = applied_index
         self.loop = asyncio.get_running_loop()
@@ -151,6 +161,7 @@ class ClientConnection:
         """The largest frame that the client takes."""
         self._pending: set[int] = set()
         self._out: list[bytes] = []
+        self._decoding: asyncio.Future[LargeFrame | RefusedCall] | None = None
         self._is_paused = True
         self._is_finishing = False
         self._is_closed = False
@@ -166,13 +177,13 @@ class ClientConnection:
 
     # ---- For the server
 
-    def start(self) -> None:
-        """Begin to serve the client, or refuse it."""
+    def start(self, *, is_surplus: bool) -> None:
+        """Begin to serve the client, or refuse it. With `is_surplus` a refusal does not wait for its first frame."""
         forks.release(self.descriptor)
         self._socket.setblocking(False)
         self._pause(False)
         self._server.opened(self)
-        if self._server.speaks_first:
+        if self._server.speaks_first or is_surplus:
             self._greet()
 
     def overdue(self, now: float, *, is_pressed: bool) -> str | None:
@@ -181,7 +192,7 @@ class ClientConnection:
             return "does not read its answers"
         if not self._is_paused and self._reader.is_unfinished and now > self._since + limits.FRAME_SECONDS:
             return "does not end its frame"
-        if not self._is_greeted and now > self._since + limits.HANDSHAKE_SECONDS:
+        if not self._is_greeted and self._decoding is None and now > self._since + limits.HANDSHAKE_SECONDS:
             return "asks nothing"
         return None
 
@@ -215,6 +226,8 @@ class ClientConnection:
             self.unsent.clear()
             self._traffic.soon(self._traffic.on_drained)
         self._socket.close()
+        if self._decoding is not None:
+            self._decoding.cancel()
         self._traffic.end_frame(self)
         self._server.closed(self)
         for on_read in list(self.streams.values()):
@@ -253,8 +266,17 @@ class ClientConnection:
     def proceed(self) -> None:
         """Start the calls that have arrived, and read on as far as the limits allow."""
         reader = self._reader
+        if self._decoding is not None and not self._decoding.done():
+            return
         try:
+            if self._decoding is not None:
+                self._on_decoded(self._decoding)
             while not self._is_finishing and not self.unsent and len(self._pending) < limits.WORKER_PENDING:
+                if reader.size > LARGE_FRAME_BYTES and (body := reader.take_awaited()) is not None:
+                    self.request_bytes = len(body)
+                    self._decoding = asyncio.wrap_future(self._traffic.decode(body))
+                    self._decoding.add_done_callback(lambda _: self._traffic.soon(self.proceed))
+                    break
                 messages = reader.next()
                 if messages is None:
                     self._pause(reader.size > READ_BYTES and not self._traffic.may_read(self, reader.size))
@@ -271,6 +293,23 @@ class ClientConnection:
             self.close()  # The client would wait in vain for the answers to the rest of its frame.
             raise
         self._pause(True)
+
+    def _on_decoded(self, decoding: asyncio.Future[LargeFrame | RefusedCall]) -> None:
+        self._decoding = None
+        self._traffic.end_frame(self)
+        if decoding.cancelled():
+            return
+        decoded = decoding.result()
+        if self._is_finishing:
+            return
+        if isinstance(decoded, RefusedCall):
+            self._on_frame([])
+            if not self.is_refused:
+                self.send(decoded.number, ERROR, describe(decoded.error))
+        else:
+            self.takes_surrogates |= decoded.has_surrogates
+            self.request_bytes //= len(decoded.messages) or 1
+            self._on_frame(decoded.messages)
 
     def _on_frame(self, messages: list[Value]) -> None:
         self._since = time.monotonic()

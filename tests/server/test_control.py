@@ -9,6 +9,7 @@ import socket
 import stat
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -28,9 +29,10 @@ from raftcluster.errors import (
 )
 from raftcluster.internal import limits
 from raftcluster.server import client_connection
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.call_server import REFUSED_CONNECTIONS, ControlServer
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
+from tests.support.raw_client import Raw
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -185,6 +187,20 @@ def test_streams_are_bounded(client: Client) -> None:
     for stream in streams:
         stream.close()
     eventually(lambda: _succeeds(lambda: next(client.watch_status(every=60))))
+
+
+def test_connections_are_bounded_even_if_they_say_nothing(
+    server: ControlServer, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 3_600)
+    most = ControlServer.connections + REFUSED_CONNECTIONS
+    with ExitStack() as stack:
+        silent = [Raw(server.path) for _ in range(most + 5)]
+        for each in silent:
+            stack.callback(each.socket.close)
+        assert "more than 64 connections" in silent[-1].hear()[2]["message"]
+        eventually(lambda: server.stats()["connections"] == most)
+    eventually(lambda: _succeeds(client.status))
 
 
 def test_closing_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: Path) -> None:

@@ -1,0 +1,74 @@
+"""Decodes the large frames of clients without holding up the others.
+
+One byte of msgpack can stand for an empty list, which takes 70 bytes and 0.4 us to build. So a frame of 10 MiB could
+cost the node 770 MB and 4 s. A large frame is therefore decoded on a thread, which lets the other threads run between
+two containers, and stops at `FRAME_CONTAINERS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from raftcluster import codec
+from raftcluster.calls.protocol import WORKER_MESSAGES, CallRequest, request
+from raftcluster.codec import ContainerBudget, TooManyContainers, Value
+from raftcluster.errors import FrameError, RaftclusterError, Rejected
+from raftcluster.internal import limits
+
+LARGE_FRAME_BYTES: Final = limits.WORKER_FRAME_BYTES // 4
+"""A longer frame is large. Clients put only one message into such a frame."""
+FRAME_CONTAINERS: Final = LARGE_FRAME_BYTES
+"""A frame may have this many lists and dicts, which any frame that is not large keeps to."""
+
+
+class LargeFrame(NamedTuple):
+    """The messages of a large frame."""
+
+    messages: list[Value]
+    has_surrogates: bool = False
+    """True if the arguments of a message came in the form of `codec.pack_with_surrogates`. They are unpacked."""
+
+
+class RefusedCall(NamedTuple):
+    """The only call of a frame, and why it is not executed. The connection stays usable."""
+
+    number: int
+    error: RaftclusterError
+
+
+def decode(body: bytes, takes_any_size: Callable[[str], bool]) -> LargeFrame | RefusedCall:
+    """Decode a frame. Raises `FrameError` if it is malformed.
+
+    `takes_any_size(name)` tells whether a call is exempt from `FRAME_CONTAINERS` if it is alone in its frame.
+    """
+    call = _only_call(body)
+    budget = ContainerBudget(None if call is not None and takes_any_size(call.method) else FRAME_CONTAINERS)
+    try:
+        messages = codec.unpack_within(body, budget)
+        if type(messages) is not list or len(messages) > WORKER_MESSAGES:
+            raise FrameError("a malformed frame", subject="frame")
+        wrapped = [each for each in messages if type(each) is list and len(each) == 4 and type(each[2]) is bytes]
+        for message in wrapped:
+            try:
+                message[2] = codec.unpack_within(message[2], budget, has_surrogates=True)
+            except FrameError as error:
+                if call is None or isinstance(error, TooManyContainers):
+                    raise
+                return RefusedCall(call.number, error)
+        return LargeFrame(messages, bool(wrapped))
+    except TooManyContainers:
+        if call is None:
+            raise
+    text = f"the arguments of {call.method:.80} have more than {FRAME_CONTAINERS} lists and dicts"
+    refusal = Rejected(text, subject=call.method[:80], remedy="send less at once")
+    refusal.code = "value-too-large" if call.method.startswith("config.") else "too-large"  # As the call itself would.
+    return RefusedCall(call.number, refusal)
+
+
+def _only_call(body: bytes) -> CallRequest | None:
+    """Return the number and the name of the call if the frame has exactly one message, and otherwise None."""
+    try:
+        return request([*codec.unpack_head(body, lengths=(1, 4), scalars=2), None, None])
+    except FrameError:
+        return None

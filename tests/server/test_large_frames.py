@@ -1,0 +1,126 @@
+"""What one frame of a client may cost the node: its decoding, and the reads that it asks for."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftcluster import codec
+from raftcluster.assembly.worker import Worker
+from raftcluster.calls import protocol
+from raftcluster.calls.call import Call
+from raftcluster.server import api, large_frames
+from raftcluster.server.call_server import OfferedCall, WorkerServer
+from raftcluster.server.large_frames import FRAME_CONTAINERS, LARGE_FRAME_BYTES
+from tests.support.helpers import PATIENCE_SECONDS
+from tests.support.local_host import LocalTables
+from tests.support.local_node import LocalNode
+from tests.support.raw_client import Raw
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+COUNT = 10_000_000
+EMPTY_LISTS = b"\xdd" + COUNT.to_bytes(4, "big") + b"\x90" * COUNT
+EMPTY_DICTS = EMPTY_LISTS[:5] + b"\x80" * COUNT
+
+
+@pytest.fixture
+def node() -> LocalNode:
+    return LocalNode()
+
+
+@pytest.fixture
+def server(node: LocalNode, tmp_path: Path) -> Iterator[WorkerServer]:
+    with closing(WorkerServer(node, tmp_path / "workers.sock")) as server:
+        server.start()
+        yield server
+
+
+def call(name: str, arguments: bytes) -> bytes:
+    """Return the message number 1 with packed arguments."""
+    return b"\x94\x01" + codec.pack(name) + arguments + b"\xc0"
+
+
+def with_value(packed: bytes) -> bytes:
+    return codec.pack({"key": "a", "value": None})[:-1] + packed
+
+
+@pytest.mark.parametrize("how", ["lists", "dicts", "with surrogates"])
+def test_a_call_with_too_many_containers_is_refused_alone(server: WorkerServer, how: str) -> None:
+    arguments = with_value(EMPTY_DICTS if how == "dicts" else EMPTY_LISTS)
+    if how == "with surrogates":
+        arguments = codec.pack(arguments)
+    with Raw(server.path) as raw:
+        raw.socket.sendall(protocol.frame_of_one(call("config.set", arguments)))
+        number, kind, error = raw.hear()
+        assert (number, kind, error["code"]) == (1, protocol.ERROR, "value-too-large")
+        assert f"more than {FRAME_CONTAINERS} lists and dicts" in error["message"]
+        raw.say([2, "config.get", {"key": "a", "default": 7}, None])
+        assert raw.hear() == [2, protocol.VALUE, 7]
+
+
+@pytest.mark.parametrize("how", ["no messages", "two messages"])
+def test_any_other_frame_with_too_many_containers_ends_its_connection(server: WorkerServer, how: str) -> None:
+    messages = [call("config.transact", b"\x80"), call("config.set", with_value(EMPTY_LISTS))]
+    with Raw(server.path) as raw:
+        raw.socket.sendall(protocol.framed(EMPTY_LISTS if how == "no messages" else codec.join(messages)))
+        assert f"more than {FRAME_CONTAINERS} lists and dicts" in raw.hear()[2]["message"]
+        assert raw.is_hung_up()
+
+
+def test_a_call_of_a_programs_extension_takes_any_arguments(server: WorkerServer) -> None:
+    class Counter:
+        """Stands for the extension."""
+
+    counting = Call("counter.count", run=lambda _, *, key, value: [key, len(value)])
+    server._calls = {**server._calls, counting.name: OfferedCall(counting, Counter())}
+    arguments = codec.pack_with_surrogates({"key": "\udcff", "value": [[]] * (FRAME_CONTAINERS + 1)})
+    with Raw(server.path) as raw:
+        raw.say([1, counting.name, arguments, None])
+        assert protocol.answer(raw.hear()) == (1, protocol.VALUE, ["\udcff", FRAME_CONTAINERS + 1])
+
+
+def test_checks_go_on_during_the_decoding_and_its_connection_keeps_its_order(
+    server: WorkerServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hangs, goes_on = threading.Event(), threading.Event()
+    decode = large_frames.decode
+
+    def hang(*arguments: Any) -> Any:
+        hangs.set()
+        goes_on.wait(PATIENCE_SECONDS)
+        return decode(*arguments)
+
+    monkeypatch.setattr(large_frames, "decode", hang)
+    with Raw(server.path) as raw, Worker(server.path) as worker:
+        raw.say([1, "unknown", {"text": "x" * LARGE_FRAME_BYTES}, None])
+        raw.say([2, "unknown", {}, None])
+        assert hangs.wait(PATIENCE_SECONDS)
+        verdict = worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+        assert verdict.reason == "new"
+        goes_on.set()
+        assert [raw.hear()[0], raw.hear()[0]] == [1, 2]
+
+
+def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
+    node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.host.tables["lease"].put("leases", b"a", bytes(2**20))
+    scans: list[Any] = []
+    scan = LocalTables.scan
+    monkeypatch.setattr(LocalTables, "scan", lambda *arguments: scans.append(arguments) or scan(*arguments))
+    with Raw(server.path) as raw:
+
+        def query(number: int, reads: list[Any]) -> Any:
+            raw.say([number, "query", {"machine": "lease", "reads": reads}, None])
+            return raw.hear()[2]
+
+        assert "a frame has at most" in query(1, [["leases", b"", None, 1_000]] * 50)["message"]
+        assert len(scans) == 4
+        assert query(2, [["leases", b"b"]] * api.QUERY_READS)[1] == [None] * api.QUERY_READS
+        assert "reads in one query" in query(3, [["leases", b"b"]] * (api.QUERY_READS + 1))["message"]
