@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
@@ -114,6 +115,21 @@ def _row(tables: ReadTables, table: str, key: bytes, *scan: Value) -> Value:
     return tables.scan(table, key, stop, limit)
 
 
+def rows_asked(arguments: Value) -> int:
+    """Return the most rows that a client's "query" may read. Malformed arguments count as none."""
+    match arguments:
+        case {"reads": list(reads)} if len(reads) <= QUERY_READS:
+            return sum(map(_rows_of_read, reads))
+    return 0
+
+
+def _rows_of_read(read: Value) -> int:
+    match read:
+        case [_, _, _, int(limit)]:
+            return max(1, limit)
+    return 1
+
+
 def _least_packed_size(found: Value) -> int:
     """Return a lower bound for the size of a result of `_row` in an answer."""
     if found is None or isinstance(found, bytes):
@@ -131,6 +147,7 @@ CALLS.add(Call(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
 CALLS.add(Call("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True))
 CALLS.add(Call("propose", api=_propose, run=_propose))
 QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows))
+QUERY_ON_THREAD: Final = replace(QUERY, run_in_loop=None)
 
 
 class RemoteProposer:

@@ -102,6 +102,11 @@ WORKER_LOOP_STREAMS: Final = limits.WORKER_PENDING // 2
 """One connection may have this many streams in all, which leaves room for its calls."""
 LOOP_TASKS: Final = 65_536
 """All clients together may have this many reads and streams that take no thread."""
+LOOP_ROWS: Final = 16_384
+"""The queries that take no thread may together ask for this many rows. Further ones wait for a thread.
+
+Checks queue up behind these queries on the tick thread, where a row takes some microseconds.
+"""
 SWEEP_SECONDS: Final = 1.0
 
 _MORE_FILES: Final = "close some workers, or raise the node's limit of open files with LimitNOFILE= or ulimit -n"
@@ -175,6 +180,7 @@ class CallServer:
         """The names of the arguments with which each call was last made. They need not be checked again."""
         self._tasks: set[asyncio.Task[None]] = set()
         """The loop keeps its tasks only weakly."""
+        self._loop_rows = 0
         self._last_result = object()
         self._last_packed = b""
         """The last result of a shortcut is kept in packed form, since many calls in a row may get the same object."""
@@ -276,12 +282,15 @@ class CallServer:
                 self._counts["calls"] += 1
                 connection.send_result(message.number, packed)
                 return
+            rows = api.rows_asked(message.arguments) if offered.call is api.QUERY else 0
+            if self._loop_rows + rows > LOOP_ROWS:
+                offered = offered._replace(call=api.QUERY_ON_THREAD)
             work = self._bind(offered, message, connection)
             self._counts["streams" if offered.call.is_stream else "calls"] += 1
             if offered.call.is_stream:
                 (self._stream_in_loop if offered.call.run_in_loop else self._stream)(connection, message, work)
             elif offered.call.run_in_loop is not None:
-                self._read_in_loop(connection, message, work, key)
+                self._read_in_loop(connection, message, work, key, rows)
             elif message.method == "propose":
                 self._propose(connection, message, work)
             else:
@@ -478,15 +487,24 @@ class CallServer:
         return RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more")
 
     def _read_in_loop(
-        self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any], key: CacheKey | None
+        self,
+        connection: ClientConnection,
+        message: CallRequest,
+        work: Callable[[], Any],
+        key: CacheKey | None,
+        rows: int,
     ) -> None:
         async def read() -> None:
-            value = plain(await work())
+            try:
+                value = plain(await work())
+            finally:
+                self._loop_rows -= rows
             connection.send(message.number, VALUE, value)
             if key is not None:
                 self._cache.put(key, value)
 
         self._start_task(connection, message, read)
+        self._loop_rows += rows
 
     def _stream_in_loop(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         if len(connection.streams) >= WORKER_LOOP_STREAMS:

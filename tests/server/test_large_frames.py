@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -17,7 +19,7 @@ from raftcluster.calls.call import Call
 from raftcluster.server import api, large_frames
 from raftcluster.server.call_server import OfferedCall, WorkerServer
 from raftcluster.server.large_frames import FRAME_CONTAINERS, LARGE_FRAME_BYTES
-from tests.support.helpers import PATIENCE_SECONDS
+from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.local_host import LocalTables
 from tests.support.local_node import LocalNode
 from tests.support.raw_client import Raw
@@ -74,11 +76,11 @@ def test_any_other_frame_with_too_many_containers_ends_its_connection(server: Wo
 
 
 def test_a_call_of_a_programs_extension_takes_any_arguments(server: WorkerServer) -> None:
-    class Counter:
+    class Counting:
         """Stands for the extension."""
 
     counting = Call("counter.count", run=lambda _, *, key, value: [key, len(value)])
-    server._calls = {**server._calls, counting.name: OfferedCall(counting, Counter())}
+    server._calls = {**server._calls, counting.name: OfferedCall(counting, Counting())}
     arguments = codec.pack_with_surrogates({"key": "\udcff", "value": [[]] * (FRAME_CONTAINERS + 1)})
     with Raw(server.path) as raw:
         raw.say([1, counting.name, arguments, None])
@@ -124,3 +126,35 @@ def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
         assert len(scans) == 4
         assert query(2, [["leases", b"b"]] * api.QUERY_READS)[1] == [None] * api.QUERY_READS
         assert "reads in one query" in query(3, [["leases", b"b"]] * (api.QUERY_READS + 1))["message"]
+
+
+def test_a_flood_of_queries_reaches_the_node_in_small_doses(
+    node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    goes_on = threading.Event()
+    begun: list[str] = []
+
+    def query(*arguments: Any, **options: Any) -> Any:
+        if arguments[0] == "lease":
+            begun.append("on a thread")
+            goes_on.wait(PATIENCE_SECONDS)
+        return node.host.query(*arguments, **options)
+
+    async def aquery(*arguments: Any, **options: Any) -> Any:
+        begun.append("in the loop")
+        await asyncio.to_thread(goes_on.wait, PATIENCE_SECONDS)
+        return node.host.query(*arguments, **options)
+
+    monkeypatch.setattr(node, "query", query)
+    monkeypatch.setattr(node, "aquery", aquery)
+    scan = {"machine": "lease", "reads": [["leases", b"", None, 1_000]], "deadline": PATIENCE_SECONDS}
+    with Raw(server.path) as raw:
+        raw.say(*([number, "query", scan, None] for number in range(1, 101)))
+        eventually(lambda: len(begun) >= 32)
+        reached = Counter(begun)
+        goes_on.set()
+        assert {raw.hear()[1] for _ in range(100)} == {protocol.VALUE}
+        assert reached == {"in the loop": 16, "on a thread": 16}
+        raw.say([101, "query", scan, None])
+        assert raw.hear()[1] == protocol.VALUE
+        assert begun[-1] == "in the loop"

@@ -25,7 +25,7 @@ from raftcluster.notifications.remote import RemoteNotifications
         (Config, RemoteConfig, "register aregister load aload apply", "close troubles"),
         (LocalConfig, RemoteLocal, "guard", "values"),
         (Greylist, WorkerGreylist, "", "close known_settings preload troubles"),
-        (GreylistLists, RemoteLists, "", "due index refresh rule ruling use_delimiters"),
+        (GreylistLists, RemoteLists, "", "due index refresh rule ruling speak use_delimiters"),
         (Records, RemoteRecords, "", ""),
         (Notifications, RemoteNotifications, "", "close"),
         (Quarantine, RemoteQuarantine, "attach", "close"),

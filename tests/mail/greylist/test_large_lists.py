@@ -102,21 +102,23 @@ def test_a_node_that_has_started_gives_no_verdict_without_its_lists(tmp_path: Pa
         assert [reason(node, name) for name in ("mail1.first7.com", "other.example")] == ["allowed", "new"]
 
 
-@pytest.mark.parametrize(("absence", "meanwhile"), [(0, "new"), (3_600, "degraded")])
-def test_a_member_keeps_its_previous_lists_unless_they_are_outdated(
-    tmp_path: Path, absence: int, meanwhile: str
-) -> None:
+def test_a_member_keeps_its_previous_lists_unless_they_are_outdated(tmp_path: Path) -> None:
     with Cluster(3, replay=False) as cluster:
         lists, member = cluster[0].greylist.lists, cluster[2]
-        lists.add("allow", "client-name", "partner.example")
+        lists.add("allow", "client-name", "/partner/")  # This enables the feature while all members are there.
         eventually(lambda: reason(member, "mx.partner.example") == "allowed")
-        cluster.partition([0, 1], [2])
-        lists.load(firms(tmp_path, "first"))
-        eventually(lambda: reason(cluster[1], "mail1.first7.com") == "allowed")
-        if absence:
-            cluster.advance(absence)
-        with hanging_compiler() as hangs:
-            cluster.heal()
-            assert hangs.wait(PATIENCE_SECONDS)  # The member begins without being asked by a check.
-            eventually(lambda: reason(member, "mail1.first7.com") == meanwhile)
-        eventually(lambda: reason(member, "mail1.first7.com") == "allowed")
+
+        def miss_a_file(name: str, seconds: int, meanwhile: str) -> None:
+            cluster.partition([0, 1], [2])
+            lists.load(firms(tmp_path, name))
+            eventually(lambda: reason(cluster[1], f"mail1.{name}7.com") == "allowed")
+            cluster.advance(seconds)
+            with hanging_compiler() as hangs:
+                cluster.heal()
+                assert hangs.wait(PATIENCE_SECONDS)  # The member begins without being asked by a check.
+                eventually(lambda: reason(member, "other.example") == meanwhile)
+                assert reason(member, "mx.partner.example") == ("allowed" if meanwhile == "new" else meanwhile)
+            eventually(lambda: reason(member, f"mail1.{name}7.com") == "allowed")
+
+        miss_a_file("first", 0, "new")
+        miss_a_file("second", 3_600, "degraded")
