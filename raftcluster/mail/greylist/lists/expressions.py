@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 from raftcluster.mail.greylist import limits
@@ -113,11 +113,14 @@ class ExpressionSet:
         """
         self.unusable: set[str] = set() if previous is None else set(filter(patterns.__contains__, previous.unusable))
         self.automata: list[_Automaton] = []
-        new = set(patterns) - self.unusable
+        new = set(patterns)
+        new -= self.unusable
         sparse: list[_Automaton] = []
         loose: dict[str, int] = {}
         for automaton in () if previous is None else previous.automata:
-            wanted = {pattern: steps for pattern, steps in automaton.steps.items() if pattern in new}
+            wanted = automaton.steps
+            if not new.issuperset(wanted):
+                wanted = {pattern: steps for pattern, steps in wanted.items() if pattern in new}
             new.difference_update(wanted)
             if 2 * sum(wanted.values()) >= _AUTOMATON_STEPS:
                 self.automata.append(automaton)
@@ -189,6 +192,8 @@ def _compile(group: _Group) -> list[_Automaton]:
         halves = (patterns[::2], patterns[1::2]) if len(patterns) > 1 else ()
         return [each for half in halves for each in _compile({pattern: group[pattern] for pattern in half})]
     endings = sorted({required_ending(pattern)[-_ENDING_SIGNS:] for pattern in patterns})
+    if not endings[0]:  # One expression allows any ending, so the others need not be compiled.
+        del endings[1:]
     backwards = ("".join("." if sign == _ANY else rf"[{sign}\0]" for sign in reversed(each)) for each in endings)
     has_ending = re.compile("|".join(backwards), re.DOTALL).match
     steps, literals = zip(*group.values(), strict=True)
@@ -201,6 +206,7 @@ def load_re2() -> None:
     _options()
 
 
+@cache
 def _options() -> Any:
     import re2
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
-from functools import cached_property
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cached_property, reduce
 from itertools import chain, groupby, repeat
-from operator import itemgetter
+from operator import ior, itemgetter, or_
 from typing import Any, Final, NamedTuple
 
 from raftcluster import codec
@@ -38,6 +38,8 @@ The garbage collector stops visiting plain tuples, but would visit named ones in
 TableKey = tuple[str, str]
 """A list and a kind."""
 BLOCK_SHIFT: Final = 12
+_BLOCKS: Final = 1 << 32 - BLOCK_SHIFT
+_DIGIT_VALUES: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class Ruling(NamedTuple):
@@ -80,6 +82,8 @@ class KeyedEntries:
                     self.expressions.setdefault(key, {})[pattern] = row
                 else:
                     literals[pattern if pattern.isascii() else to_ascii(pattern)] = row
+        self.blocks = _touched_blocks(self.networks)
+        """Has a bit for each IPv4 /20 that an entry touches."""
 
     def _add_networks(self, rows: Iterable[Row]) -> list[Row]:
         """Index the entries about networks, and return those that match every client."""
@@ -106,11 +110,38 @@ class KeyedEntries:
             )
         )
 
-    def update(self, other: KeyedEntries) -> None:
-        """Take over the keys of `other`."""
+    @classmethod
+    def merged(cls, layers: Sequence[KeyedEntries]) -> KeyedEntries:
+        """Return the keys of all layers, of which later ones go first. It has no `rows`.
+
+        A table that only one layer has is shared, so that a few entries on top of large files cost little.
+        """
+        keyed = cls(())
         for name in ("literals", "expressions", "networks"):
-            for key, table in getattr(other, name).items():
-                getattr(self, name).setdefault(key, {}).update(table)
+            tables = defaultdict(list)
+            for layer in layers:
+                for key, table in getattr(layer, name).items():
+                    tables[key].append(table)
+            getattr(keyed, name).update({key: _union(each) for key, each in tables.items()})
+        keyed.blocks = reduce(or_, (layer.blocks for layer in layers), 0)
+        return keyed
+
+
+def _touched_blocks(networks: dict[tuple[int, int], dict[int, Row]]) -> int:
+    """Return a number in which the bit `address >> BLOCK_SHIFT` is set for each IPv4 address in these networks."""
+    tables = [(shift, table) for (version, shift), table in networks.items() if version == 4]
+    if not tables:
+        return 0
+    digits = bytearray(b"0") * _BLOCKS
+    for shift, table in tables:
+        ones = b"1" * (1 << max(0, shift - BLOCK_SHIFT))
+        for block in {prefix << shift >> BLOCK_SHIFT for prefix in table}:
+            digits[block : block + len(ones)] = ones
+    return int(digits[::-1], 2)
+
+
+def _union(tables: list[dict[Any, Row]]) -> dict[Any, Row]:
+    return tables[0] if len(tables) == 1 else reduce(ior, tables[1:], tables[0].copy())
 
 
 class ListIndex:
@@ -134,9 +165,7 @@ class ListIndex:
         alive = [entry for entry in entries if entry.alive(now)]
         self.expires = min((entry.expires for entry in alive if entry.expires is not None), default=None)
         """When the first of them expires, in milliseconds of cluster time."""
-        keyed = KeyedEntries(())
-        for each in (*files, KeyedEntries(alive)):
-            keyed.update(each)
+        keyed = KeyedEntries.merged([*files, KeyedEntries(alive)])
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
         self._keyed = keyed
         self.expression_sets = sets = {key: compile_set(key, rows) for key, rows in keyed.expressions.items()}
@@ -263,15 +292,13 @@ class _Networks:
         """For each IP version, the pairs (bits behind the prefix, entries by prefix), narrowest networks first."""
         for (version, shift), table in sorted(keyed.networks.items()):
             self._tables.setdefault(version, []).append((shift, table))
-        blocks = bytearray(1 << 32 - BLOCK_SHIFT if 4 in self._tables or self._everybody else 0)
-        ipv4_tables = [(32, {0: self._everybody})] if self._everybody else self._tables.get(4, ())
-        for shift, table in ipv4_tables:
-            ones = b"\1" * (1 << max(0, shift - BLOCK_SHIFT))
-            for prefix in table:
-                block = prefix << shift >> BLOCK_SHIFT
-                blocks[block : block + len(ones)] = ones
-        self.blocks = bytes(blocks)
-        """This has a 1 for each IPv4 /20 that an entry touches, so that other clients need no further look-up."""
+        # It has a 1 for each IPv4 /20 that an entry touches, so that other clients need no further look-up.
+        if self._everybody:
+            self.blocks = b"\1" * _BLOCKS
+        elif 4 in self._tables:
+            self.blocks = f"{keyed.blocks:0{_BLOCKS}b}".encode()[::-1].translate(_DIGIT_VALUES)
+        else:
+            self.blocks = b""
 
     def find(self, client: str) -> Row | None:
         if self._tables:

@@ -69,6 +69,8 @@ class Contents(NamedTuple):
     entries: list[ListEntry]
     """The entries that belong to no file, including expired ones."""
     files: dict[ListFile, KeyedEntries]
+    of_files: KeyedEntries
+    """The files merged, which serves every index until one of them changes."""
     lookup: ListIndex
     delimiters: str = ""
     is_guess: bool = False
@@ -121,7 +123,7 @@ class ListIndexer(Background):
         # Both locks are reentrant, because a signal's handler may make a call within a call.
         self._lock = threading.RLock()  # Held only for moments, since the tick thread makes checks, too.
         self._building = threading.RLock()  # Keeps threads from repeating a long build. Checks do without it.
-        self._contents = Contents(-1, [], {}, ListIndex((), 0))
+        self._contents = Contents(-1, [], {}, KeyedEntries(()), ListIndex((), 0))
         self._delimiters = ""
         # Each change replaces the token `_applied`. The index is current while `_indexed` is the same object.
         self._applied = object()
@@ -295,15 +297,16 @@ class ListIndexer(Background):
         latest, delimiters = self._contents, self._delimiters
         indexed = known.files | latest.files
         files = {file: indexed.get(file) or KeyedEntries.from_file(file, parts) for file, parts in stored.parts.items()}
+        of_files = latest.of_files if files == latest.files else KeyedEntries.merged([*files.values()])
 
         def compile_set(key: TableKey, patterns: Collection[str]) -> ExpressionSet:
             return ExpressionSet(patterns, latest.lookup.expression_sets.get(key), before_compiling)
 
-        index = ListIndex(entries, stored.reading.now, files.values(), delimiters, compile_set)
+        index = ListIndex(entries, stored.reading.now, [of_files], delimiters, compile_set)
         is_guess = stored.reading.is_guess and any(entry.expires is not None for entry in entries)
         with self._lock:
             if self._needs_build(stored):
-                self._contents = Contents(stored.revision, entries, files, index, delimiters, is_guess)
+                self._contents = Contents(stored.revision, entries, files, of_files, index, delimiters, is_guess)
 
     def _refuse_if_closed(self, expressions: int) -> None:
         if self._closed.is_set():
