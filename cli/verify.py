@@ -44,32 +44,32 @@ def verify(ctx: click.Context, within: float | None, offline: bool, app: str | N
     warn_of_unchecked_mail(found)
     output.result(found, _show)
     if found["error"] is not None:
-        click.echo(f"error: {found['error']['message']} ({found['error']['remedy']})", err=True)
+        output.echo(f"error: {found['error']['message']} ({found['error']['remedy']})", err=True)
         ctx.exit(_EXIT_CODES[found["error"]["code"]])
 
 
 def _show(found: Mapping[str, Any]) -> None:
     names = [node["name"] for node in found["nodes"]]
-    click.echo(f"as of log entry {found['index']}\n")
+    output.echo(f"as of log entry {found['index']}\n")
     rows = [[each["table"], each["rows"], *(each["nodes"][name] for name in names)] for each in found["tables"]]
     rows.append(["stored data", "", *(_state(node) for node in found["nodes"])])
     output.table(["table", "rows", *names], rows)
     if found["rows"]:
-        click.echo()
+        output.echo()
         shown = [[each["table"], _key(each["key"]), *_digests(each["nodes"], names)] for each in found["rows"]]
         output.table(["row of", "key", *names], shown)
     if uninspected := found.get("uninspected"):
-        click.echo(f"\nread, but not inspected without the embedding program: {', '.join(uninspected)}")
-        click.echo("to inspect these, too, name the program with --app MODULE:NAME")
+        output.echo(f"\nread, but not inspected without the embedding program: {', '.join(uninspected)}")
+        output.echo("to inspect these, too, name the program with --app MODULE:NAME")
     if found["more_ranges"]:
-        click.echo(f"\nand rows in {found['more_ranges']} more ranges")
+        output.echo(f"\nand rows in {found['more_ranges']} more ranges")
     for node in found["nodes"]:
         for each in node["troubles"]:
-            click.echo(f"{node['name']}: {each['where']} {_key(each['key'])}: {output.text(each['text'])}")
+            output.echo(f"{node['name']}: {each['where']} {_key(each['key'])}: {output.text(each['text'])}")
         if node["more_troubles"]:
-            click.echo(f"{node['name']}: and {node['more_troubles']} more")
+            output.echo(f"{node['name']}: and {node['more_troubles']} more")
         if node["reason"]:
-            click.echo(f"{node['name']} did not answer: {output.text(node['reason'])}")
+            output.echo(f"{node['name']} did not answer: {output.text(node['reason'])}")
     if "held_mail" in found:
         show_held_mail(found["held_mail"])
 
