@@ -13,7 +13,7 @@ from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 from raftcluster.mail.greylist import limits
-from raftcluster.mail.greylist.lists.literals import LiteralFilter, grams_of, required_literals
+from raftcluster.mail.greylist.lists.literals import Filed, LiteralFilter, file_by_gram, required_literals
 
 LIST_EXPRESSION_STEPS: Final = 1_000
 """A compiled regular expression may have this many steps, which bounds its work per character."""
@@ -32,6 +32,8 @@ So an automaton has at most 1,000 expressions. RE2 keeps the interpreter's lock 
 """
 _FEW_AUTOMATA: Final = 2
 """So many automata are run without a look at the literals, which would cost more than it saves."""
+_MANY_AUTOMATA: Final = 16
+"""With more automata, testing the endings of all costs more than `matching` does."""
 
 
 def find_problem(pattern: str) -> str:
@@ -88,8 +90,8 @@ class _Automaton(NamedTuple):
     match: Callable[[bytes], list[int] | None]
     has_ending: Callable[[str], object]
     """Given a text backwards, it returns None if that has the `required_ending` of no expression."""
-    literals: LiteralFilter | None
-    """None if the expressions have no `required_literals`. Such expressions have automata of their own."""
+    literals: Filed
+    """Empty if the expressions have no `required_literals`. Such expressions have automata of their own."""
 
 
 class ExpressionSet:
@@ -131,6 +133,11 @@ class ExpressionSet:
             self.automata += sparse
         else:
             self._add(loose, sorted(new), before_compiling)
+        self.literal_filter: LiteralFilter | None = None
+        if previous is not None and previous.automata == self.automata:
+            self.literal_filter = previous.literal_filter
+        elif len(self.automata) > _FEW_AUTOMATA:
+            self.literal_filter = LiteralFilter([each.literals for each in self.automata])
 
     def _add(self, loose: dict[str, int], new: list[str], before_compiling: Callable[[int], None]) -> None:
         def with_steps() -> Iterator[tuple[str, int]]:
@@ -159,6 +166,8 @@ class ExpressionSet:
 
     def may_match(self, ending: str) -> bool:
         """Return False if no expression matches any text in lower case that has this ending."""
+        if len(self.automata) > _MANY_AUTOMATA:
+            return True
         backwards = ending[::-1] + _UNKNOWN
         return any(automaton.has_ending(backwards) for automaton in self.automata)
 
@@ -167,10 +176,8 @@ class ExpressionSet:
         found: list[str] = []
         backwards = text[::-1] + _UNKNOWN
         automata = self.automata
-        if len(automata) > _FEW_AUTOMATA:
-            folded = text.casefold()
-            grams = grams_of(folded)
-            automata = [each for each in automata if each.literals is None or each.literals.passes(folded, grams)]
+        if self.literal_filter is not None:
+            automata = [automata[number] for number in self.literal_filter.candidates(text)]
         for _, patterns, match, has_ending, _ in automata:
             # The ending is tested first, because each call of RE2 lets other threads take the interpreter.
             if has_ending(backwards) and (numbers := match(text.encode())):
@@ -197,7 +204,7 @@ def _compile(group: _Group) -> list[_Automaton]:
     backwards = ("".join("." if sign == _ANY else rf"[{sign}\0]" for sign in reversed(each)) for each in endings)
     has_ending = re.compile("|".join(backwards), re.DOTALL).match
     steps, literals = zip(*group.values(), strict=True)
-    by_literals = LiteralFilter(literals) if all(literals) else None
+    by_literals = file_by_gram(literals) if all(literals) else {}
     return [_Automaton(dict(zip(patterns, steps, strict=True)), patterns, compiled.Match, has_ending, by_literals)]
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final
 
@@ -49,23 +49,39 @@ def grams_of(text: str) -> set[str]:
     return {text[at : at + GRAM] for at in range(len(text) - GRAM + 1)}
 
 
+Filed = dict[str, tuple[tuple[str, ...], ...]]
+"""The required literals of expressions, by one n-gram of each expression."""
+
+
+def file_by_gram(expressions: Iterable[tuple[str, ...]]) -> Filed:
+    """File the `required_literals` of each expression under its rarest n-gram, so that `.com` and the like find few."""
+    grams = {literals: set().union(*map(grams_of, literals)) for literals in expressions}
+    counts = Counter(chain.from_iterable(grams.values()))
+    filed: Filed = {}
+    for literals, own in grams.items():
+        rarest = min(own, key=counts.__getitem__)
+        filed[rarest] = (*filed.get(rarest, ()), literals)
+    return filed
+
+
 class LiteralFilter:
-    """Tells whether a text has all required literals of at least one expression."""
+    """Finds the groups of expressions that may match a text."""
 
-    def __init__(self, expressions: Iterable[tuple[str, ...]]) -> None:
-        """Each expression is given by its `required_literals`, which must not be empty."""
-        grams = {literals: set().union(*map(grams_of, literals)) for literals in expressions}
-        counts = Counter(chain.from_iterable(grams.values()))
-        # Each expression is filed under its rarest n-gram, so that common ones such as `.com` find few.
-        self._by_gram: dict[str, tuple[tuple[str, ...], ...]] = {}
-        for literals, own in grams.items():
-            rarest = min(own, key=counts.__getitem__)
-            self._by_gram[rarest] = (*self._by_gram.get(rarest, ()), literals)
+    def __init__(self, groups: Sequence[Filed]) -> None:
+        """An empty group stands for expressions without required literals, and is always found."""
+        self._groups = groups
+        self._always = [number for number, filed in enumerate(groups) if not filed]
+        self._numbers: dict[str, tuple[int, ...]] = {}
+        for number, filed in enumerate(groups):
+            for gram in filed:
+                self._numbers[gram] = (*self._numbers.get(gram, ()), number)
 
-    def passes(self, text: str, grams: set[str]) -> bool:
-        """Return False if no expression can match a case-folded text, whose `grams_of` are given."""
-        for gram in self._by_gram.keys() & grams:
-            for literals in self._by_gram[gram]:
-                if all(map(text.__contains__, literals)):
-                    return True
-        return False
+    def candidates(self, text: str) -> set[int]:
+        """Return the numbers of the groups in which the text has all required literals of some expression."""
+        text = text.casefold()
+        found = set(self._always)
+        for gram in grams_of(text):
+            for number in self._numbers.get(gram, ()):
+                if any(all(map(text.__contains__, literals)) for literals in self._groups[number][gram]):
+                    found.add(number)
+        return found
