@@ -6,7 +6,6 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
@@ -147,7 +146,6 @@ CALLS.add(Call(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
 CALLS.add(Call("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True))
 CALLS.add(Call("propose", api=_propose, run=_propose))
 QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows))
-QUERY_ON_THREAD: Final = replace(QUERY, run_in_loop=None)
 
 
 class RemoteProposer:

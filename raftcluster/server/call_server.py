@@ -102,8 +102,8 @@ WORKER_LOOP_STREAMS: Final = limits.WORKER_PENDING // 2
 """One connection may have this many streams in all, which leaves room for its calls."""
 LOOP_TASKS: Final = 65_536
 """All clients together may have this many reads and streams that take no thread."""
-LOOP_ROWS: Final = 16_384
-"""The queries that take no thread may together ask for this many rows. Further ones wait for a thread.
+LOOP_ROWS: Final = 4_096
+"""The queries that run at once may together ask for this many rows. Further ones run one by one.
 
 Checks queue up behind these queries on the tick thread, where a row takes some microseconds.
 """
@@ -181,6 +181,7 @@ class CallServer:
         self._tasks: set[asyncio.Task[None]] = set()
         """The loop keeps its tasks only weakly."""
         self._loop_rows = 0
+        self._further_query = asyncio.Lock()
         self._last_result = object()
         self._last_packed = b""
         """The last result of a shortcut is kept in packed form, since many calls in a row may get the same object."""
@@ -282,15 +283,14 @@ class CallServer:
                 self._counts["calls"] += 1
                 connection.send_result(message.number, packed)
                 return
-            rows = api.rows_asked(message.arguments) if offered.call is api.QUERY else 0
-            if self._loop_rows + rows > LOOP_ROWS:
-                offered = offered._replace(call=api.QUERY_ON_THREAD)
             work = self._bind(offered, message, connection)
             self._counts["streams" if offered.call.is_stream else "calls"] += 1
             if offered.call.is_stream:
                 (self._stream_in_loop if offered.call.run_in_loop else self._stream)(connection, message, work)
+            elif offered.call is api.QUERY:
+                self._read_in_loop(connection, message, partial(self._query, work, message.arguments), key)
             elif offered.call.run_in_loop is not None:
-                self._read_in_loop(connection, message, work, key, rows)
+                self._read_in_loop(connection, message, work, key)
             elif message.method == "propose":
                 self._propose(connection, message, work)
             else:
@@ -486,25 +486,30 @@ class CallServer:
         self._log.error("call %s failed", name, exc_info=error)
         return RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more")
 
+    async def _query(self, work: Callable[..., Any], arguments: dict[str, Value]) -> Value:
+        """Return the result of a client's query, within `LOOP_ROWS`."""
+        rows = api.rows_asked(arguments)
+        if self._loop_rows + rows > LOOP_ROWS:
+            if arguments.get("consistency", "local") != "local":
+                await work(reads=[])  # All wait for the quorum together. Afterwards a local read is current enough.
+            async with self._further_query:
+                return await work(consistency="local")
+        self._loop_rows += rows
+        try:
+            return await work()
+        finally:
+            self._loop_rows -= rows
+
     def _read_in_loop(
-        self,
-        connection: ClientConnection,
-        message: CallRequest,
-        work: Callable[[], Any],
-        key: CacheKey | None,
-        rows: int,
+        self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any], key: CacheKey | None
     ) -> None:
         async def read() -> None:
-            try:
-                value = plain(await work())
-            finally:
-                self._loop_rows -= rows
+            value = plain(await work())
             connection.send(message.number, VALUE, value)
             if key is not None:
                 self._cache.put(key, value)
 
         self._start_task(connection, message, read)
-        self._loop_rows += rows
 
     def _stream_in_loop(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         if len(connection.streams) >= WORKER_LOOP_STREAMS:

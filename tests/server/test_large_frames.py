@@ -134,27 +134,22 @@ def test_a_flood_of_queries_reaches_the_node_in_small_doses(
     goes_on = threading.Event()
     begun: list[str] = []
 
-    def query(*arguments: Any, **options: Any) -> Any:
-        if arguments[0] == "lease":
-            begun.append("on a thread")
-            goes_on.wait(PATIENCE_SECONDS)
-        return node.host.query(*arguments, **options)
+    async def aquery(machine: str, read: Any, *, consistency: Any, deadline: float = 2.0) -> Any:
+        answer = node.host.query(machine, read)
+        begun.append(consistency if answer[1] else "barrier")
+        if answer[1]:
+            await asyncio.to_thread(goes_on.wait, PATIENCE_SECONDS)
+        return answer
 
-    async def aquery(*arguments: Any, **options: Any) -> Any:
-        begun.append("in the loop")
-        await asyncio.to_thread(goes_on.wait, PATIENCE_SECONDS)
-        return node.host.query(*arguments, **options)
-
-    monkeypatch.setattr(node, "query", query)
     monkeypatch.setattr(node, "aquery", aquery)
-    scan = {"machine": "lease", "reads": [["leases", b"", None, 1_000]], "deadline": PATIENCE_SECONDS}
+    scan = {"machine": "lease", "reads": [["leases", b"", None, 1_000]], "consistency": "linearizable"}
     with Raw(server.path) as raw:
         raw.say(*([number, "query", scan, None] for number in range(1, 101)))
-        eventually(lambda: len(begun) >= 32)
+        eventually(lambda: len(begun) >= 100 + begun.count("local"))
         reached = Counter(begun)
         goes_on.set()
         assert {raw.hear()[1] for _ in range(100)} == {protocol.VALUE}
-        assert reached == {"in the loop": 16, "on a thread": 16}
+        assert reached == {"linearizable": 4, "barrier": 96, "local": 1}
         raw.say([101, "query", scan, None])
         assert raw.hear()[1] == protocol.VALUE
-        assert begun[-1] == "in the loop"
+        assert begun[-1] == "linearizable"
