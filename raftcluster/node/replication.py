@@ -201,7 +201,8 @@ class Replication:
             self._members_revision = revision
             members = tables.live_members()
             self.replica.retention.set_members(each.node_id for each in members)
-            self.replica.engine.set_observers(each.node_id for each in members if each.role == "observer")
+            self.runtime.observers = frozenset(each.node_id for each in members if each.role == "observer")
+            self.replica.engine.set_observers(self.runtime.observers)
 
     # ---- The replica calls these on the tick thread.
 

@@ -124,6 +124,13 @@ def test_nothing_waits_for_a_distant_observer(
     assert PIECES_FEATURE not in requested
 
 
+def test_an_upload_learns_the_distance_while_its_own_node_stalls(cluster: Cluster) -> None:
+    observer = cluster[3]
+    peers = observer.config._peers
+    with frozen(observer):
+        assert min(peers.distance(), peers.least_distance()) >= 0
+
+
 @pytest.mark.parametrize("cause", ["pause", "earlier release"])
 def test_pieces_are_not_requested_by_accident(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
     leader, follower = leader_and_follower(cluster)
