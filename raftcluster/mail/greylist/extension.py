@@ -126,13 +126,15 @@ class GreylistExtension(Extension, Rewindable):
         self._wait_endings.start()
         self._members.start()
         self.probe.start()
-        self._indexer.start()
+        if not self._node.is_arbiter:  # It gets no checks, and may run on a small machine.
+            self._indexer.start()
         self.greylist._watch.start()  # noqa: SLF001 - Starting is no part of the public API.
 
     def wait_ready(self, seconds: float) -> None:
         end = time.monotonic() + seconds
         self._first_settings.join(seconds)
-        self._indexer.wait_ready(end - time.monotonic())
+        if not self._node.is_arbiter:
+            self._indexer.wait_ready(end - time.monotonic())
 
     def close(self) -> None:
         self._parts.close()

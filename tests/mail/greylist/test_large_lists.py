@@ -102,6 +102,15 @@ def test_a_node_that_has_started_gives_no_verdict_without_its_lists(tmp_path: Pa
         assert [reason(node, name) for name in ("mail1.first7.com", "other.example")] == ["allowed", "new"]
 
 
+def test_an_arbiter_indexes_the_lists_only_if_it_is_asked(tmp_path: Path) -> None:
+    with Cluster(1, replay=False) as cluster:
+        cluster[0].greylist.lists.load(firms(tmp_path, "first"))
+        cluster.stop(0)
+        arbiter = cluster.start(0, arbiter=True)
+        assert arbiter.greylist.lists.due
+        assert reason(arbiter, "mail1.first7.com", deadline=PATIENCE_SECONDS) == "allowed"
+
+
 def test_a_member_keeps_its_previous_lists_unless_they_are_outdated(tmp_path: Path) -> None:
     with Cluster(3, replay=False) as cluster:
         lists, member = cluster[0].greylist.lists, cluster[2]
