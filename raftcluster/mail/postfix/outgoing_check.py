@@ -24,6 +24,7 @@ from raftcluster.mail.postfix.restrictions import (
 from raftcluster.mail.postfix.use import to_endpoint
 
 _ORDER: Final = "smtpd_relay_before_recipient_restrictions"
+_CHOOSING_CLIENTS: Final = (*relaying.CLIENT_PERMITS, "check_client_access", "check_ccert_access", "check_sasl_access")
 
 
 class _Exposure(NamedTuple):
@@ -46,7 +47,7 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> I
             remedy = _remedy(configuration, server, exposure)
             yield Finding("warning", "greylisting", exposure.question.setting, problem, remedy)
             return
-    if server in paths.entrances(configuration):
+    if server in paths.entrances(configuration) and not _is_for_own_clients(configuration, server, policy):
         yield from _check_incoming_mail(configuration, server, policy)
 
 
@@ -70,6 +71,20 @@ def is_in_use(configuration: Configuration, policy: str) -> bool:
         for server in paths.servers(configuration)
         for question in policy_services.questions(configuration, server)
     )
+
+
+def _is_for_own_clients(configuration: Configuration, server: MasterService, policy: str) -> bool:
+    """Return True if the server rejects all but chosen clients before it can reach an outgoing check."""
+    for list_name in dict.fromkeys((*BEFORE_RCPT, *lists_at_rcpt(configuration, server))):
+        admits_outsiders = False
+        for restriction in relaying.reachable(restrictions(configuration, server, list_name)):
+            if policy_services.is_outgoing_check(configuration, restriction, policy):
+                return False
+            if relaying.rejects_all(restriction) and not admits_outsiders:
+                return True
+            if restriction.name not in _CHOOSING_CLIENTS and relaying.may_permit(restriction):
+                admits_outsiders = True
+    return False
 
 
 def _check_incoming_mail(configuration: Configuration, entrance: MasterService, policy: str) -> Iterator[Finding]:

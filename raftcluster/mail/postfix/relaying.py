@@ -59,7 +59,7 @@ _MAILBOX_PARAMETERS: Final = ("virtual_mailbox_maps", "relay_recipient_maps")
 def ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
     """Return the position of the first restriction that no incoming mail gets past, or else the list's length."""
     for position, restriction in enumerate(items):
-        if _rejects_all(restriction) or restriction.name in _PERMITS_FOR_ALL_INCOMING:
+        if rejects_all(restriction) or restriction.name in _PERMITS_FOR_ALL_INCOMING:
             return position
         if _accepts_all_incoming(configuration, restriction):
             return position
@@ -69,7 +69,7 @@ def ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
 def reachable(items: Sequence[Restriction]) -> Sequence[Restriction]:
     """Return a list up to and including the restriction that ends it for all mail."""
     for position, restriction in enumerate(items):
-        if restriction.name == "permit" or _rejects_all(restriction):
+        if restriction.name == "permit" or rejects_all(restriction):
             return items[: position + 1]
     return items
 
@@ -154,7 +154,7 @@ def may_accept_every_mailbox(configuration: Configuration, restriction: Restrict
     return all(mailbox in accepted or mailbox.rpartition("@")[2] in accepted for mailbox in mailboxes)
 
 
-def _rejects_all(restriction: Restriction) -> bool:
+def rejects_all(restriction: Restriction) -> bool:
     """Return True for `reject` and `defer`, unless `warn_if_reject` makes them only log a warning."""
     return restriction.name in _REJECT_ALL_RESTRICTIONS and not restriction.is_trial
 

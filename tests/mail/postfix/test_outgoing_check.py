@@ -69,6 +69,22 @@ def test_a_check_that_incoming_mail_reaches_gets_a_warning(tmp_path):
     assert PostfixDirectory(tmp_path, by_table).findings(*POLICY) == []
 
 
+@pytest.mark.parametrize(
+    ("clients", "is_closed"),
+    [
+        ("permit_mynetworks,reject", True),
+        ("check_client_access,socketmap:unix:maps:clients,reject", True),
+        ("permit_mynetworks,warn_if_reject,reject,reject_unauth_destination", False),
+        ("permit_mynetworks,permit_auth_destination,reject", False),
+    ],
+)
+def test_a_port_25_for_own_clients_may_report_all_its_mail(tmp_path, clients, is_closed):
+    main = f"report = {REPORT}\n{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
+    options = f"-o smtpd_client_restrictions={clients} -o smtpd_sender_restrictions=$report"
+    site = PostfixDirectory(tmp_path, main, f"10.0.0.1:25 inet n - n - - smtpd {options}")
+    assert site.findings(*POLICY) == ([] if is_closed else [("warning", "report")])
+
+
 def test_the_check_never_advises_to_remove_the_guard(tmp_path):
     master = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}"
     said = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
