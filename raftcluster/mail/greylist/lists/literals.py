@@ -20,7 +20,7 @@ _DOT: Final = "\1"
 _ESCAPED: Final = {r"\.": _DOT, r"\-": "-", r"\@": "@"}
 _UNSURE: Final = re.compile(r"\\Q|\(\?[^:]|-\[:|[^ -~]")
 _ESCAPE_OR_CLASS: Final = re.compile(
-    r"\\[xpP]\{[^}]*\}|\\x..|\\[pP].|\\[0-7]{1,3}|\\.|\[\^?+\]?+(?:\[:\^?\w+:\]|\\.|[^\]\\])*+\]"
+    r"\\[xpP]\{[^}]*\}|\\x..|\\[pP].|\\[0-7]{1,3}|\\.|\[\^?+\]?+(?>(?:\[:\^?\w+:\]|\\.|[^\]\\])*)\]"
 )
 _INNER_GROUP: Final = re.compile(r"\([^()]*\)")
 _REPEATED: Final = re.compile(r".?(?:[*+?]|\{[^}]*\}?)+")
