@@ -13,6 +13,7 @@ The check belongs at the socket. A state machine does not know the caller, and m
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
@@ -38,10 +39,16 @@ class ProductKeys(NamedTuple):
     delete: str | None
     needs_mail: bool = False
     """True if the keys belong to the program in a cluster without mail."""
+    rest: str = ""
+    """A regular expression for what follows the prefix. Other keys with the prefix belong to the program."""
+
+    def covers(self, key: str) -> bool:
+        """Return True for one of these keys. `key` must not be an override."""
+        return key.startswith(self.prefix) and re.match(self.rest, key.removeprefix(self.prefix)) is not None
 
 
 PRODUCT_KEYS: Final = (
-    ProductKeys("files/", "files.get", "files.put", "files.remove", needs_mail=True),
+    ProductKeys("files/", "files.get", "files.put", "files.remove", needs_mail=True, rest=r"[^/.]*\.[^/]*$"),
     ProductKeys(ACCESS_LINKS, "web.links", "web.token", "web.withdraw", needs_mail=True),
     ProductKeys("local/raftcluster/", "backups.status", "backups.schedule", "backups.cancel"),
     ProductKeys("local/maillog/", "config.local.get", None, None),
@@ -54,26 +61,31 @@ class KeyRights:
     def __init__(self, may_call: Callable[[str], bool], *, has_mail: bool) -> None:
         rows = [row for row in PRODUCT_KEYS if has_mail or not row.needs_mail]
 
-        def forbidden(action: Action) -> tuple[str, ...]:
-            return tuple(row.prefix for row in rows if (call := getattr(row, action)) is None or not may_call(call))
+        def forbidden(action: Action) -> list[ProductKeys]:
+            return [row for row in rows if (call := getattr(row, action)) is None or not may_call(call)]
 
         self._forbidden = {"read": forbidden("read"), "set": forbidden("set"), "delete": forbidden("delete")}
 
     def may_read(self, key: str) -> bool:
         """Return True if the client may see this key or override."""
-        return not shared_key(key).startswith(self._forbidden["read"])
+        return not self._is_forbidden("read", key)
 
     def check(self, action: Action, key: Value) -> None:
         """Raise `MissingPrivilege` for a forbidden key, override or prefix. Malformed keys are left to `Config`."""
-        if isinstance(key, str) and shared_key(key).startswith(self._forbidden[action]):
+        if isinstance(key, str) and self._is_forbidden(action, key):
             raise _refusal(action, key)
 
     def check_type(self, action: Action, prefix: Value) -> None:
         """Raise `MissingPrivilege` if a type at `prefix` would govern forbidden keys: it covers all keys below it."""
         if isinstance(prefix, str):
             folder = shared_key(f"{prefix}/")
-            if any(folder.startswith(each) or each.startswith(folder) for each in self._forbidden[action]):
+            is_above = any(row.prefix.startswith(folder) for row in self._forbidden[action])
+            if is_above or self._is_forbidden(action, prefix):
                 raise _refusal(action, f"the type of {prefix}")
+
+    def _is_forbidden(self, action: Action, key: str) -> bool:
+        key = shared_key(key)
+        return any(row.covers(key) for row in self._forbidden[action])
 
 
 def _refusal(action: Action, subject: str) -> MissingPrivilege:

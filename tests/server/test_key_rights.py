@@ -20,6 +20,7 @@ import pytest
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Rejected, Worker
 from raftcluster.internal.feature_gate import GatedMachine
 from raftcluster.lifecycle.backup.schedule import KEY as SCHEDULE
+from raftcluster.mail.files import limits as file_limits
 from raftcluster.mail.files.content import PREFIX as FILES
 from raftcluster.mail.maillog.settings import PREFIX as MAIL_LOG
 from raftcluster.server.call_server import GroupServer, offered_calls
@@ -277,6 +278,20 @@ def test_a_type_that_root_has_registered_reveals_no_value(cluster, clients):
     arguments = {"prefix": f"{LINKS}typed", "node": None, "consistency": "local"}
     assert config._read_values(**arguments) == {"abc": 1}
     assert clients["workers"].call("config.values", **arguments) == {}
+
+
+def test_keys_that_are_no_files_stay_the_programs_own_and_take_no_room_of_files(cluster, clients, monkeypatch):
+    files, worker = cluster[0].files, clients["workers"].config
+    own = [f"{FILES}max_size", f"{FILES}uploads/a.txt"]
+    files.put("first.txt", "text")
+    monkeypatch.setattr(file_limits, "FILES", len(files.stored()) + 1)
+    for key in own:
+        worker.set(key, 5)
+        assert worker.get(key) == 5
+    assert worker.keys(FILES) == own
+    files.put("second.txt", "text")
+    for key in own:
+        worker.delete(key)
 
 
 def test_without_mail_the_keys_of_mail_are_the_programs_own(monkeypatch):

@@ -24,7 +24,7 @@ from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
-from raftcluster.mail.files.content import PREFIX, inflate, pack, to_key, unpack
+from raftcluster.mail.files.content import PREFIX, inflate, is_name, pack, to_key, unpack
 from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import Use, check_usable, find_uses
 from raftcluster.mail.files.writer import Writer
@@ -333,7 +333,9 @@ class SharedFiles:
         raise Rejected(fault, subject=name, remedy=remedy)
 
     def _check_room(self, key: str, size: int) -> None:
-        others = [len(codec.pack(each.value)) for each in self._entries() if each.key != key]
+        # Other keys take no room, because users without the right to files can make them.
+        files = [each for each in self._entries() if is_name(shared_key(each.key).removeprefix(PREFIX))]
+        others = [len(codec.pack(each.value)) for each in files if each.key != key]
         if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:
             fault = f"there is room for {limits.FILES} files with {FILES_BYTES // core_limits.MIB} MiB, compressed"
             raise Rejected(fault, subject=key, remedy="remove some: see `raftcluster files list`")

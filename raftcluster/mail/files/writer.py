@@ -133,8 +133,8 @@ class Writer:
         read_once = {use.name for use in uses if use.is_read_once}
         self._prepare_folder()
 
-        # If there are too many files, those that this host already has keep their place.
-        names = sorted(wanted, key=lambda name: name not in self._written)
+        # If there are too many files, those that this host already has keep their place. Other keys come last.
+        names = sorted(wanted, key=lambda name: (not is_name(name), name not in self._written))
         problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
         for name in names[: limits.FILES]:
             with self._reporting_failure(problems, name):

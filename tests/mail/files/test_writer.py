@@ -184,3 +184,4 @@ def test_files_beyond_the_limit_do_not_displace_others(folder: Path, monkeypatch
     problems(writer, {"b.txt": TABLE})
     assert list(problems(writer, {"a.txt": TABLE, "b.txt": OTHER})) == ["a.txt"]
     assert (folder / "b.txt").read_text() == OTHER
+    assert list(problems(Writer(folder), {"a_key": 5, "b.txt": TABLE})) == ["a_key"]
