@@ -105,7 +105,8 @@ class PolicyPoller:
                     else:
                         self.update(connection)
                 elif not isinstance(data, BlockingIOError):
-                    self.disconnect(connection)
+                    # A check in progress counts by its verdict. A load balancer may reset without waiting for that.
+                    self.disconnect(connection, None if connection.is_checking else "unended")
             except Exception as error:  # noqa: BLE001 - it is logged
                 self.fail(connection, error)
 
@@ -146,9 +147,9 @@ class PolicyPoller:
             self._job.note_failure(error)
             self.disconnect(connection, "error")
 
-    def disconnect(self, connection: PolicyConnection, reason: str = "unended") -> None:
+    def disconnect(self, connection: PolicyConnection, reason: str | None = "unended") -> None:
         """Close at once, after the answers that the socket takes. An unanswered request is counted under `reason`."""
-        if connection.awaits_answer:
+        if reason is not None and connection.awaits_answer:
             self._count_unanswered(reason, 1)
         if connection.unsent:
             send_to_each([connection.socket], [connection.unsent])

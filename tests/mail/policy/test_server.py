@@ -8,6 +8,7 @@ import os
 import resource
 import socket
 import stat
+import struct
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -410,6 +411,17 @@ def test_each_request_without_an_answer_is_counted_and_no_port_scan(
             assert counted == [(reason, 1)] * bool(reason), data
         assert bool(server.warnings()) == is_full
         assert served.ask() == FIRST
+
+
+def test_a_client_that_resets_without_reading_its_answer_is_no_failed_check(slow: SlowHost, serve: Serve) -> None:
+    counted: list[tuple[str, int]] = []
+    server = serve(slow, "inet:127.0.0.1:0", deadline=30, unanswered=lambda *row: counted.append(row))
+    with socket.create_connection(("127.0.0.1", int(server.address.rpartition(":")[2]))) as balancer:
+        balancer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        balancer.sendall(request())
+        eventually(lambda: slow.held)
+    eventually(lambda: server.stats()["connections"] == 0)
+    assert counted == []
 
 
 def test_a_burst_beyond_the_limit_is_counted_in_full(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
