@@ -1,9 +1,9 @@
-"""Releases without a quorum: the notes that this node keeps of them, and their way into the cluster.
+"""Releases without a quorum: this node records them in local notes and reports them to the cluster later.
 
-A note is on this node's disk before the delivery begins, so that the node never repeats a delivery unasked, even after
-a crash. Once there is a quorum, a thread reports each note with the ordinary commands `claim` and `finish`, which
-members of all versions know. The note then stays as long as its message, because the tables of a node that has lost
-power may be older than the report.
+A note is written to this node's disk before the delivery starts, so that the node never repeats a delivery unless asked
+to, even after a crash. Once there is a quorum, a thread reports each note with the ordinary commands `claim` and
+`finish`, which members of all versions understand. The note is then kept as long as its message, because after a power
+loss the node's tables may be older than the report.
 """
 
 from __future__ import annotations
@@ -42,25 +42,25 @@ from raftcluster.storage.local import LocalStore
 log = logging.getLogger("raftcluster.quarantine")
 
 RETRY_SECONDS: Final = 0.5
-"""The pause between two attempts to report the notes. Until one succeeds, other hosts can release the message too."""
+"""Interval between attempts to report the notes. Until one succeeds, other hosts can release the message too."""
 REJECTED_SECONDS: Final = 60.0
-"""The pause after the cluster has rejected a report, as it does a second delivery while a member runs version 0.2."""
+"""Retry delay after a rejected report. The cluster rejects a second delivery while a member runs version 0.2."""
 TIDY_SECONDS: Final = 3_600.0
-"""This often, the notes of messages that have gone are deleted."""
+"""Interval at which the notes of messages that no longer exist are deleted."""
 REPORT_CLAIM_MILLISECONDS: Final = 30_000
-"""The claim of a report lasts this long. It only has to cover the next command."""
+"""Duration of the claim made to report a note. It only has to cover the next command."""
 
 _PREFIX: Final = b"quarantine alone "
 _UNKNOWN: Final = "it is not known whether the mail server has accepted it: look into its log"
 
 
 class ReleaseNote(NamedTuple):
-    """One release without a quorum."""
+    """Local record of one release without a quorum."""
 
     message: bytes
     number: int
     time: int
-    """The milliseconds since the epoch at which the release began, by this host's clock."""
+    """Start of the release, in milliseconds since the epoch by this host's clock."""
     author: str
     outcome: Literal["unknown", "delivered"] = "unknown"
     answer: str = _UNKNOWN
@@ -74,13 +74,13 @@ class ReleaseNote(NamedTuple):
 
     @property
     def detail(self) -> str:
-        """The text for the audit trail. By its time, a report that is repeated finds that it was made before."""
+        """The text for the audit trail. Its timestamp lets a retried report detect that it was already recorded."""
         text = f"released alone at {utc_time(self.time)}: {self.answer}"
         return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")
 
 
 class AloneReleases(Background):
-    """Keeps the notes, and reports them on a thread that starts with the first one. Any thread may use it."""
+    """Thread-safe store of release notes. A thread, started with the first note, reports them to the cluster."""
 
     def __init__(self, host: Host, local: LocalStore, enable_feature: Callable[[str], None]) -> None:
         super().__init__("quarantine-alone", close_seconds=5.0)
@@ -88,22 +88,22 @@ class AloneReleases(Background):
         self._local = local
         self._enable_feature = enable_feature
         self._lock = threading.Lock()
+        # (message, recipient) pairs with a release without a quorum in progress.
         self._alone: set[tuple[bytes, int]] = set()
-        """The messages and recipients whose release without a quorum is under way."""
+        # Number of ordinary releases in progress for each (message, recipient) pair.
         self._ordinary: Counter[tuple[bytes, int]] = Counter()
-        """Likewise for ordinary releases."""
         rows = [local.get(key) for key in local.keys(_PREFIX)] if local.begun else []
         notes = [ReleaseNote(*codec.unpack(row)) for row in rows if row is not None]
         self._notes = {note.key: note for note in notes}
 
     def start(self) -> None:
-        """Start the thread if there are notes, unless it runs."""
+        """Start the thread if there are notes and it is not running yet."""
         with self._lock:
             if self._notes:
                 super().start()
 
     def unreported(self) -> list[ReleaseNote]:
-        """Return the notes that the cluster does not know yet, the oldest first."""
+        """Return the notes that have not been reported to the cluster yet, oldest first."""
         with self._lock:
             notes = [note for note in self._notes.values() if not note.is_reported]
         return sorted(notes, key=lambda note: note.time)
@@ -120,7 +120,7 @@ class AloneReleases(Background):
 
     @contextmanager
     def ordinary(self, ident: bytes, number: int) -> Iterator[None]:
-        """Enclose an ordinary release. Raises `Claimed` while the cluster does not know of a release without it."""
+        """Guard an ordinary release. Raises `Claimed` while a release without a quorum is running or unreported."""
         recipient = (ident, number)
         with self._lock:
             if recipient in self._alone or any(not note.is_reported for note in self._notes_of(recipient)):
@@ -138,9 +138,10 @@ class AloneReleases(Background):
 
     @contextmanager
     def exclusive(self, ident: bytes, number: int, *, again: bool) -> Iterator[None]:
-        """Enclose a release without a quorum.
+        """Guard a release without a quorum.
 
-        Raises `Claimed` during another release to this recipient, and without `again` `AlreadyDelivered` after one.
+        Raises `Claimed` while another release to this recipient is in progress. Unless `again` is set, raises
+        `AlreadyDelivered` if there is a note of an earlier one.
         """
         recipient = (ident, number)
         with self._lock:
@@ -178,7 +179,7 @@ class AloneReleases(Background):
         log.warning("message %s, recipient %d, by %s: %s", ident.hex(), number, author or "somebody", note.detail)
         try:
             self._write(note)
-        except RaftclusterError as error:  # The message is delivered, and the first note still bars a repetition.
+        except RaftclusterError as error:  # The message was delivered, and the first note still prevents a duplicate.
             log.warning("the outcome of this release is kept in memory only: %s", error)
             with self._lock:
                 self._notes[note.key] = note
@@ -216,7 +217,7 @@ class AloneReleases(Background):
         return pause
 
     def _settle(self, note: ReleaseNote) -> None:
-        """Report a note unless that is done, and delete it if its message has gone."""
+        """Report a note if it has not been reported yet, and delete it if its message no longer exists."""
         try:
             release = self._read(note)
         except UnknownMessage:
@@ -226,7 +227,7 @@ class AloneReleases(Background):
             return
         if note.is_reported:
             return
-        # A delivery that may have happened must not make a certain one count as failed.
+        # A delivery with an unknown outcome must not turn a confirmed one into a failure.
         is_superseded = note.outcome == "unknown" and release.state == "delivered"
         is_recorded = (release.node_id, release.detail) == (self._host.id, note.detail)
         if not is_recorded and not is_superseded:
@@ -237,7 +238,7 @@ class AloneReleases(Background):
     def _claim(self, note: ReleaseNote, release: Release) -> int:
         """Return the token of a claim under which the note can be reported."""
         if release.state == "claimed" and (release.node_id, release.author) == (self._host.id, note.author):
-            return release.token  # An earlier attempt has made this claim.
+            return release.token  # An earlier attempt made this claim.
         claimer = [self._host.id, self._host.name, note.author, REPORT_CLAIM_MILLISECONDS]
         command: list[Value] = ["claim", note.message, note.number, *claimer]
         if release.state == "delivered":

@@ -1,7 +1,7 @@
 """The quarantine's API: `node.quarantine`.
 
-The types that its calls return are in `results`, and the steps of a release in `release`. The kinds of `Rejected` that
-are raised here are in `machine`.
+The return types are in `results`, and the steps of a release in `release`. The subclasses of `Rejected` that are raised
+here are defined in `machine`.
 """
 
 from __future__ import annotations
@@ -64,11 +64,11 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
-"""A message with this lifetime, the default one, is held for the retention of the settings."""
+"""The default lifetime. A message with exactly this lifetime is held according to the `retention` setting."""
 QUARANTINE_PAGE: Final = 100
-"""A page of the list has at most this many messages."""
+"""Maximum number of messages on one page of the list."""
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB
-"""A page of the list ends at this size, so that it fits a frame."""
+"""Size limit of one page of the list, so that the page fits in a frame."""
 
 assert config_limits.CONFIG_VALUE_BYTES + limits.QUARANTINE_ENVELOPE_BYTES < core_limits.WORKER_FRAME_BYTES, (
     "The largest call fits a frame."
@@ -77,11 +77,11 @@ assert QUARANTINE_PAGE_BYTES + limits.QUARANTINE_ENVELOPE_BYTES < core_limits.FR
 
 
 class Quarantine:
-    """The messages that are held back, and their release to each recipient. A node has it as `node.quarantine`.
+    """Held messages and their release to each recipient. Available on a node as `node.quarantine`.
 
-    The program keeps the messages, and the cluster keeps their envelopes as the SMTP connection gave them. A released
-    message goes to a recipient that a server accepted in RCPT, whatever its header says: after `capture`, a recipient
-    is only a number.
+    The application stores the messages, and the cluster stores their envelopes as received over SMTP. A released
+    message goes to a recipient that a server accepted in RCPT, regardless of its header: after `capture`, a recipient
+    is identified only by its number.
 
         node.quarantine.attach(key, open_message, SmtpDelivery(connect))  # Do this once on each node.
 
@@ -92,8 +92,8 @@ class Quarantine:
 
         node.quarantine.release(id, 1)                                    # Any node can do this.
 
-    A change raises `Unavailable` if it was not made, and `OutcomeUnknown` if it may have been. Any thread may call the
-    methods, but a node's callback must not, because they wait.
+    A change raises `Unavailable` if it was not made, and `OutcomeUnknown` if it may have been. The methods may be
+    called from any thread, but not from a node's callback, because they block.
     """
 
     def __init__(
@@ -108,9 +108,9 @@ class Quarantine:
         self._attachment = Attachment(host)
         self._releaser = Releaser(host, self._attachment, self._delivery_of, enable_feature, alone)
         self.index: SearchIndex | None = None
-        """The index that speeds up `search`. A node that keeps the messages itself sets it."""
+        """The index that speeds up `search`. Set by a node that stores the messages itself."""
         self.delivery_for: Callable[[str], Deliver] | None = None
-        """Chooses the delivery by the host that has held a message. A node that keeps the messages itself sets it."""
+        """Selects the delivery by the host that held a message. Set by a node that stores the messages itself."""
 
     def attach(
         self,
@@ -120,13 +120,14 @@ class Quarantine:
     ) -> None:
         """Set the key that seals and checks envelopes, and the functions that read and deliver messages.
 
-        A node that only captures needs the key alone.
+        A node that only captures needs only the key.
 
         Args:
-            key: A secret of at least 32 bytes, which never leaves this process. Of several keys the first one seals and
-                all are accepted, so that a key can be replaced.
-            open_message: It is called with a message's `reference`, and returns the message as an open binary file.
-            deliver: It sends a message to one recipient. This is usually an `SmtpDelivery`.
+            key: A secret of at least 32 bytes, which never leaves this process. To rotate keys, pass several: the first
+                one seals, and all are accepted.
+            open_message: A function that is called with a message's `reference` and returns the message as an open
+                binary file.
+            deliver: A function that sends a message to one recipient, usually an `SmtpDelivery`.
 
         Raises:
             Rejected: A key is too short.
@@ -140,7 +141,7 @@ class Quarantine:
         self.delivery_for = None
 
     def new_id(self) -> str:
-        """Return an id for a `capture` that may be repeated. It cannot be guessed, and later ids are greater."""
+        """Return an id that makes a `capture` safe to retry. It cannot be guessed, and later ids are greater."""
         now = self._host.query(NAME, lambda tables, now: now)
         return make_id(now)
 
@@ -158,24 +159,24 @@ class Quarantine:
         id: str | None = None,
         deadline: float = core_limits.CALL_SECONDS,
     ) -> str:
-        """Hold a message: store its envelope in the cluster, while the program keeps the message itself.
+        """Hold a message: store its envelope in the cluster, while the application stores the message itself.
 
         Args:
             envelope: The sender and the accepted recipients.
             digest: The SHA-256 of the message.
             size: The length of the message in bytes.
-            reference: The text by which `open_message` finds the message.
-            reason: Why the message is held, in words for people.
-            lifetime: The seconds for which the message is held, up to a year. With the default, it is held for the
-                `retention` of the settings.
-            id: An id from `new_id`. A capture that is repeated with the same id is kept once.
-            deadline: The longest wait in seconds.
+            reference: The string by which `open_message` finds the message.
+            reason: A human-readable reason why the message is held.
+            lifetime: How long to hold the message, in seconds, up to a year. By default, the `retention` setting
+                applies.
+            id: An id from `new_id`. A capture that is retried with the same id is stored only once.
+            deadline: The timeout in seconds.
 
         Returns:
             The id of the message.
 
         Raises:
-            QuarantineFull: There is no room. Answer the SMTP client with 451, so that it keeps the message.
+            QuarantineFull: The quarantine is full. Answer the SMTP client with 451, so that it keeps the message.
             Rejected: No key is attached, the envelope has no recipient, or an argument is invalid.
         """
         if not self._attachment.keys:
@@ -186,7 +187,7 @@ class Quarantine:
         content.check()
         seal = content.seal(self._attachment.keys[0])
         try:
-            # The message's id makes a repetition harmless. A repeated request id would get the stored refusal again.
+            # The message id makes this idempotent. Reusing a request id would only replay a stored refusal.
             with outside_once():
                 propose(self._host, ["capture", *content, seal], deadline=deadline)
         except QuarantineFull as error:
@@ -209,19 +210,21 @@ class Quarantine:
     ) -> Listing:
         """Return a page of the held messages, in the order of their capture.
 
-        A search looks for a part of an address, and ignores case. A page of a search may be empty before the end.
+        A search matches any part of an address, and ignores case. A page of a search may be empty even though more
+        pages follow.
 
         Args:
-            after: The `next` of the previous page. By default the list begins with the oldest message.
-            limit: The most messages on the page, up to 100.
-            sender: Search for this in the sender.
-            recipient: Search for this in the recipients, including the original ones of ORCPT.
-            address: Search for this in both the sender and the recipients.
-            since: Messages that were captured earlier are left out. The time is in seconds since the epoch.
+            after: The `next` of the previous page. By default, the list starts with the oldest message.
+            limit: The maximum number of messages on the page, up to 100.
+            sender: Text to search for in the sender.
+            recipient: Text to search for in the recipients, including the original ones from ORCPT.
+            address: Text to search for in both the sender and the recipients.
+            since: Omit messages captured before this time, in seconds since the epoch.
             consistency: How current the list must be.
 
         Returns:
-            The page's `messages`, and in `next` the id after which the next page begins. That is empty at the end.
+            The page's `messages`, and in `next` the id after which the next page starts. `next` is empty on the last
+            page.
         """
         start = to_ident(after) if after else b""
         limit = max(1, min(to_count(limit, "limit"), QUARANTINE_PAGE))
@@ -252,30 +255,30 @@ class Quarantine:
         exact: bool = False,
         consistency: Consistency = "local",
     ) -> SearchPage:
-        """Return a page of the held messages that fit all given terms, with the newest first.
+        """Return a page of the held messages that match all given terms, newest first.
 
-        A term is a part of the text, in any case. An address is also found without its extension (`+shop`), as it was
-        before SRS or BATV rewrote it, and by both spellings of an international domain.
+        A term matches as a case-insensitive substring. An address is also found without its extension (`+shop`), as it
+        was before SRS or BATV rewrote it, and by both spellings of an international domain.
 
-        A call returns after about a second, so a page may be short or empty before the end. Nothing was found only
-        when `next` is empty, and no page has counted a message as `unread`.
+        A call returns after about a second, so a page may be short or empty even though more pages follow. Conclude
+        that nothing matches only when `next` is empty and no page has counted a message as `unread`.
 
         Args:
-            cursor: The `next` of the previous page. By default the search begins with the newest message.
-            limit: The most messages on the page, up to 100.
-            sender: Search for this in the sender of the envelope, and in the From header with its name.
-            recipient: Search for this in the recipients, including the original ones of ORCPT.
-            address: Search for this wherever `sender` and `recipient` do.
-            subject: Search for this in the subject.
-            since: Messages that were captured earlier are left out. The time is in seconds since the epoch.
-            before: Messages that were captured at this time or later are left out.
+            cursor: The `next` of the previous page. By default, the search starts with the newest message.
+            limit: The maximum number of messages on the page, up to 100.
+            sender: Text to search for in the envelope sender and in the From header, including the display name.
+            recipient: Text to search for in the recipients, including the original ones from ORCPT.
+            address: Text to search for in all the fields that `sender` and `recipient` cover.
+            subject: Text to search for in the subject.
+            since: Omit messages captured before this time, in seconds since the epoch.
+            before: Omit messages captured at or after this time.
             exact: If true, `sender`, `recipient` and `address` are whole addresses, so that `ann@example.org` does not
                 find `joann@example.org`.
             consistency: How current the result must be.
 
         Returns:
-            The page's `messages`, the cursor `next`, the `progress` from 0 to 1, and in `unread` the number of
-            messages that may fit, but whose header this host cannot read.
+            The page's `messages`, the cursor `next`, the `progress` from 0 to 1, and in `unread` the number of messages
+            that may match, but whose header this host cannot read.
 
         Raises:
             Rejected: An argument is invalid.
@@ -293,10 +296,11 @@ class Quarantine:
         return search.page(to_ident(cursor) if cursor else END, limit, consistency)
 
     def _lag_ms(self, seconds: float) -> int:
-        """Return what to subtract from a caller's time, so that it can be compared with the dates of messages.
+        """Return the milliseconds to subtract from a caller's time to make it comparable with capture times.
 
-        While cluster time is held back, the newest messages are dated too early. A time that lies more than a minute
-        after cluster time then comes from the clock. An earlier one may be a message's own date, and is left as it is.
+        While cluster time is held back, the newest messages are dated too early. A time more than a minute ahead of
+        cluster time must then come from the wall clock. An earlier one may be a message's own date, so it is not
+        adjusted.
         """
         now = self._host.query(NAME, lambda tables, now: now)
         return unconfirmed_ms(now, time.time() * 1000) if seconds > now / 1000 + 60 else 0
@@ -316,9 +320,9 @@ class Quarantine:
     adescribe = twin(describe)
 
     def is_malware(self, id: str) -> bool:
-        """Say whether a filter calls a message malware, by the whole header of the message as it was captured.
+        """Return whether a filter flagged a message as malware, based on its whole header as captured.
 
-        A field that says "clean" never outweighs one that says "infected", because the sender may have written it.
+        A field that says "clean" never overrides one that says "infected", because the sender may have written it.
 
         Args:
             id: The id of the message.
@@ -326,7 +330,7 @@ class Quarantine:
         Raises:
             UnknownMessage: The quarantine holds no such message.
             DeliveryFailed: The message cannot be read.
-            Unavailable: Neither this host nor a member that answers has the message.
+            Unavailable: Neither this host nor any reachable member has the message.
             Tampered: The message differs from what was captured.
             Rejected: No `open_message` is attached.
         """
@@ -377,9 +381,9 @@ class Quarantine:
     ashow = twin(show)
 
     def headers(self, id: str) -> Sequence[tuple[str, str]]:
-        """Return the decoded fields of a message's header, as pairs of name and value.
+        """Return the decoded fields of a message's header, as (name, value) pairs.
 
-        The sender has written them, so escape them before you show them.
+        They come from the sender, so escape them before you display them.
 
         Args:
             id: The id of the message.
@@ -398,21 +402,21 @@ class Quarantine:
 
     @draws_one_id
     def export(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bytes:
-        """Return a message as it was captured, once the audit trail has recorded who reads it.
+        """Return a message as it was captured, after recording in the audit trail who reads it.
 
         The first use enables the feature `raftcluster.quarantine-upkeep`.
 
         Args:
             id: The id of the message.
             author: Who reads the message, for the audit trail.
-            deadline: The longest wait for the audit trail, in seconds.
+            deadline: The timeout for writing to the audit trail, in seconds.
 
         Raises:
             UnknownMessage: The quarantine holds no such message.
             DeliveryFailed: The message cannot be read.
             Tampered: The record or the message differs from what was captured.
             Rejected: No `open_message` is attached, or a member's version lacks the feature.
-            Unavailable: The cluster cannot record the act, so the message is not given.
+            Unavailable: The cluster cannot record the export, so the message is not returned.
         """
         self._attachment.check_can_read()
         ident = to_ident(id)
@@ -459,7 +463,7 @@ class Quarantine:
     asettings = twin(settings)
 
     def settings_after(self, changes: Mapping[str, Value]) -> QuarantineSettings:
-        """Return the settings that `configure` would make, without changing anything.
+        """Return the settings that would result from `configure`, without changing anything.
 
         Args:
             changes: The new values by name, as for `configure`.
@@ -482,21 +486,21 @@ class Quarantine:
         reason: str = "",
         deadline: float = core_limits.CALL_SECONDS,
     ) -> None:
-        """Change settings in the whole cluster.
+        """Change settings for the whole cluster.
 
-        A new `retention` also holds for the messages that are held already, so a shorter one removes the older of them.
+        A new `retention` also applies to the messages that are already held, so shortening it removes the older ones.
 
         Args:
-            changes: The new values by name. `retention` is seconds or a string such as `14d`, from an hour to a year.
-                `messages` takes up to a million. `when_full` takes `wait` or `evict`. None restores a default.
+            changes: The new values by name. `retention` is a number of seconds or a string such as `14d`, from an hour
+                to a year. `messages` can be up to a million. `when_full` is `wait` or `evict`. None restores a default.
             author: Who makes the change, for the audit trail.
             reason: Why it is made, for the audit trail.
-            deadline: The longest wait in seconds.
+            deadline: The timeout in seconds.
 
         Raises:
             Rejected: A name or a value is invalid, or a member's version has no settings yet (code `feature-missing`).
         """
-        changes = _to_changes(changes)  # The feature stays enabled, so an invalid change is rejected before.
+        changes = _to_changes(changes)  # Validate first, because enabling the feature cannot be undone.
         self._enable_feature(UPKEEP)
         propose(self._host, ["settings", changes, author, self._host.name, reason], deadline=deadline)
 
@@ -515,32 +519,32 @@ class Quarantine:
     ) -> RecipientState:
         """Deliver a held message to one of its recipients.
 
-        The node claims the recipient, delivers the message, and then proposes the outcome until it is committed or the
-        claim ends. Of two releases at once, only one delivers. But if a node crashes between the server's answer and
-        that commit, a later release delivers a second time.
+        The node claims the recipient, delivers the message, and then keeps proposing the outcome until it is committed
+        or the claim expires. Of two concurrent releases, only one delivers. But if a node crashes between the server's
+        answer and that commit, a later release delivers the message a second time.
 
         Args:
             id: The id of the message.
             number: The recipient, counted from 1 in the order of RCPT.
             author: Who releases the message, for the audit trail.
-            again: Also deliver to a recipient that counts as having the message, as after a bounce. The first such
-                delivery enables the feature `raftcluster.quarantine-upkeep`.
-            claim: The seconds for which other nodes are kept from trying, should this one crash. No delivery is
-                completed after that.
-            deadline: The longest wait for the claim, in seconds.
+            again: Deliver even if the recipient counts as having the message, for example after a bounce. The first
+                such delivery enables the feature `raftcluster.quarantine-upkeep`.
+            claim: How long other nodes are locked out if this one crashes, in seconds. No delivery is completed after
+                the claim expires.
+            deadline: The timeout for acquiring the claim, in seconds.
 
         Returns:
             The new state of the recipient.
 
         Raises:
-            OutcomeUnknown: The claim or the delivery may have happened, and the text says which. After any other error,
-                this call has delivered nothing.
+            OutcomeUnknown: The claim or the delivery may have happened; the error message says which. After any other
+                error, this call has delivered nothing.
             UnknownMessage: The quarantine holds no such message.
-            NoSuchRecipient: The message has no recipient of this number.
+            NoSuchRecipient: The message has no recipient with this number.
             Tampered: The record or the message differs from what was captured.
             Claimed: Another caller is delivering the message to this recipient.
-            AlreadyDelivered: The server has accepted the message for this recipient already. With `again`, another
-                release has delivered it during this call.
+            AlreadyDelivered: The server has already accepted the message for this recipient. With `again`, another
+                release delivered it during this call.
             DeliveryFailed: The message could not be read or sent. It may be released again.
             Unavailable: The cluster or the message's store did not answer in time.
         """
@@ -552,27 +556,28 @@ class Quarantine:
     def release_alone(self, id: str, number: int, *, author: str = "", again: bool = False) -> RecipientState:
         """Deliver a held message to one of its recipients, even if the cluster has no quorum.
 
-        With a quorum this is `release`. Without one, the node notes the release on its own disk, and records it in the
-        cluster and the audit trail once there is a quorum again. Until then no other node knows of it, so a release
-        there delivers the message a second time. Nor does this node know what others have done since it was cut off.
+        With a quorum, this is the same as `release`. Without one, the node records the release on its own disk, and
+        reports it to the cluster and the audit trail once there is a quorum again. Until then no other node knows about
+        it, so a release on another node delivers the message a second time. Nor does this node know what the others
+        have done since it was cut off.
 
-        Unlike `release`, it uses this host's Postfix even if the host that has held the message is down and set up
-        differently. The message may then bounce, or miss a filter.
+        Unlike `release`, it uses this host's Postfix even if the host that held the message is down and configured
+        differently. The message may then bounce, or skip a filter.
 
         Args:
             id: The id of the message.
             number: The recipient, counted from 1 in the order of RCPT.
             author: Who releases the message, for the audit trail.
-            again: Also deliver to a recipient that has the message, or may have it.
+            again: Deliver even if the recipient has the message, or may have it.
 
         Returns:
             The new state of the recipient, as this node knows it.
 
         Raises:
-            AlreadyDelivered: The recipient has the message, or an earlier delivery has ended without an answer.
-            Claimed: A release to this recipient was begun, and its outcome is not known here.
-            Unavailable: Neither this host nor a member that answers has the message.
-            RaftclusterError: Any other error that `release` raises, or the note cannot be written.
+            AlreadyDelivered: The recipient has the message, or an earlier delivery ended without an answer.
+            Claimed: A release to this recipient was started, and this node does not know its outcome.
+            Unavailable: Neither this host nor any reachable member has the message.
+            RaftclusterError: Any other error that `release` raises, or the local record cannot be written.
         """
         return self._releaser.release_alone(id, number, author, again)
 
@@ -580,12 +585,12 @@ class Quarantine:
 
     @draws_one_id
     def discard(self, id: str, *, author: str = "", deadline: float = core_limits.CALL_SECONDS) -> bool:
-        """Remove a message from the quarantine. The program deletes its own copy of the message.
+        """Remove a message from the quarantine. The application is responsible for deleting its own copy.
 
         Args:
             id: The id of the message.
             author: Who discards the message, for the audit trail.
-            deadline: The longest wait in seconds.
+            deadline: The timeout in seconds.
 
         Returns:
             False if the quarantine did not hold the message.
@@ -603,19 +608,19 @@ class Quarantine:
         since: float = 0.0,
         before: float | None = None,
     ) -> SelectionPage:
-        """Return a page of the messages that fit all given terms, for `discard_many` or `release_many`.
+        """Return a page of the messages that match all given terms, for `discard_many` or `release_many`.
 
-        Unlike `search`, this takes only whole addresses or whole domains, and looks only at the envelope.
+        Unlike `search`, this accepts only whole addresses or whole domains, and matches only the envelope.
 
         Args:
             cursor: The `next` of the previous page.
             sender: The sender's address, a domain as `@example.net` without its subdomains, or `<>` for bounces.
             recipient: The address of a recipient as it was captured, or a domain.
-            since: Messages that were captured earlier are left out. The time is in seconds since the epoch.
-            before: Messages that were captured at this time or later are left out.
+            since: Omit messages captured before this time, in seconds since the epoch.
+            before: Omit messages captured at or after this time.
 
         Returns:
-            The page's `messages`, and the cursor `next`, which is empty at the end.
+            The page's `messages`, and the cursor `next`, which is empty on the last page.
 
         Raises:
             Rejected: No term is given, or only a part of an address.
@@ -625,7 +630,7 @@ class Quarantine:
         if not (sender or recipient or since) and before is None:
             raise Rejected("nothing is selected", subject="selection", remedy="give a sender, a recipient or a time")
         terms = to_terms(senders.search_term, recipients.search_term, "", "", since, before, False)
-        if before is not None:  # A selection may be discarded, so it leaves out what only seems to be old.
+        if before is not None:  # A selection may be discarded, so exclude messages that only appear to be old.
             terms = terms._replace(before=terms.before - self._lag_ms(before))
         page = self._search(terms, cursor, QUARANTINE_PAGE, "local")
         selected = self._host.query(NAME, partial(read_selected, page.messages, senders, recipients))
@@ -637,14 +642,16 @@ class Quarantine:
     def release_many(
         self, ids: Sequence[str], *, recipient: str = "", malware: bool = False, author: str = ""
     ) -> Sequence[ReleaseOutcome]:
-        """Release messages to those of their recipients that do not have them yet. A failure does not end the call.
+        """Release messages to all their recipients that do not have them yet. A failure does not abort the call.
 
-        Each delivery is a `release`. From another process, give a few ids at a time, so that the call ends in time.
+        Each delivery is a `release`. From another process, pass a few ids at a time, so that the call does not time
+        out.
 
         Args:
-            ids: The ids of the messages, such as those that `select` has found.
-            recipient: Only this address, or this domain as `@example.org`, gets the messages. By default all do.
-            malware: If true, also release what a filter calls malware.
+            ids: The ids of the messages, such as those that `select` returned.
+            recipient: Release only to this address, or to this domain, written as `@example.org`. By default, release
+                to all recipients.
+            malware: If true, also release messages that a filter flagged as malware.
             author: Who releases the messages, for the audit trail.
 
         Returns:
@@ -671,7 +678,7 @@ class Quarantine:
     arelease_many = twin(release_many)
 
     def _try_release(self, id: str, number: int, malware: bool, author: str) -> tuple[str, str]:
-        """Return the outcome and the detail of a release, instead of raising an error."""
+        """Release a message and return (outcome, detail) instead of raising an error."""
         try:
             if not malware and self.is_malware(id):
                 return "malware", "a filter calls it malware"
@@ -685,18 +692,19 @@ class Quarantine:
     def discard_many(
         self, ids: Sequence[str], *, author: str = "", reason: str = "", deadline: float = core_limits.CALL_SECONDS
     ) -> Discarded:
-        """Remove many messages, such as those that `select` has found. One that is being released stays.
+        """Remove many messages, such as those that `select` returned. Messages that are being released are kept.
 
-        They go in steps of 250. After an error some may be gone, and the call can be repeated.
+        The messages are removed in batches of 250. After an error, some may already be gone, and the call can be
+        retried.
 
         Args:
             ids: The ids of the messages. Those that the quarantine does not hold are ignored.
             author: Who discards the messages, for the audit trail.
             reason: Why they are discarded, for the audit trail.
-            deadline: The longest wait for each step, in seconds.
+            deadline: The timeout for each batch, in seconds.
 
         Returns:
-            The number of discarded `messages`, and in `claimed` the ids of those that stay.
+            The number of discarded `messages`, and in `claimed` the ids of those that were kept.
 
         Raises:
             Rejected: An id is malformed, or a member's version lacks this call (code `feature-missing`).
@@ -716,7 +724,7 @@ class Quarantine:
     adiscard_many = twin(discard_many)
 
     def close(self) -> None:
-        """Stop proposing outcomes. `Node.close` calls this, and a second call does nothing."""
+        """Stop proposing the outcomes of releases. Called by `Node.close`; idempotent."""
         self._releaser.close()
 
     def _delivery_of(self, message: HeldMessage) -> Deliver:
@@ -729,7 +737,7 @@ class Quarantine:
 
 
 def _to_changes(given: Mapping[str, Value]) -> dict[str, Value]:
-    """Return changes as the command has them: a duration in seconds, and a choice in lower case. Raises `Rejected`."""
+    """Validate changes and normalize them: durations to seconds, choices to lowercase. Raises `Rejected`."""
     changes = dict(given)
     if isinstance(retention := changes.get("retention"), str | float):
         changes["retention"] = to_seconds(str(retention), "retention")

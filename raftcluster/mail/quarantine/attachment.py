@@ -1,4 +1,4 @@
-"""What a program gives to `Quarantine.attach`, and the checks of records and messages that are made with it."""
+"""The keys and functions passed to `Quarantine.attach`, and the record and message checks that use them."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from raftcluster.mail.quarantine.machine import (
 Deliver = Callable[[Envelope, Recipient, bytes, Callable[[], float]], str]
 """A function that delivers a message to one recipient, and returns the server's answer.
 
-It gets the envelope, the recipient, the message, and a function that returns the seconds left. It is called once per
-claim, on the caller's thread. It raises `DeliveryFailed` when the message was certainly not accepted, and
-`OutcomeUnknown` when it may have been. It must not complete the transaction once no seconds are left, because another
-node may be delivering the message then.
+It receives the envelope, the recipient, the message, and a function that returns the seconds left on the claim. It is
+called once per claim, on the caller's thread. It raises `DeliveryFailed` if the message was definitely not accepted,
+and `OutcomeUnknown` if it may have been. It must not complete the transaction once the time is up, because another node
+may then be delivering the message.
 """
 
 OpenMessage = Callable[[str], BinaryIO]
-"""A function that opens the message which the product keeps under a reference, or raises `OSError`.
+"""A function that opens the message that the application stores under a reference, or raises `OSError`.
 
-The file has the bytes of DATA, without the doubling of dots.
+The file contains the bytes of DATA, without dot-stuffing.
 """
 
 
@@ -43,12 +43,12 @@ class Attachment:
         self.deliver: Deliver | None = None
 
     def check_can_read(self) -> None:
-        """Raise `Rejected` unless a function is attached that reads messages."""
+        """Raise `Rejected` unless a function for reading messages is attached."""
         if self.open_message is None:
             raise self.missing()
 
     def check_can_deliver(self) -> None:
-        """Raise `Rejected` unless functions are attached that read and deliver messages."""
+        """Raise `Rejected` unless functions for reading and delivering messages are attached."""
         if self.open_message is None or self.deliver is None:
             raise self.missing()
 
@@ -61,7 +61,7 @@ class Attachment:
         )
 
     def check_seal(self, message: HeldMessage) -> None:
-        """Raise `Tampered` unless one of the keys has sealed this record."""
+        """Raise `Tampered` unless the record was sealed with one of the keys."""
         if not message.content.is_sealed(message.seal, self.keys):
             raise Tampered(
                 "the record's seal does not fit: it is not what was captured, or was sealed with another key",
@@ -70,7 +70,7 @@ class Attachment:
             )
 
     def read_body(self, content: Content) -> bytes:
-        """Return a message. Raises `DeliveryFailed` if it cannot be read, and `Tampered` if it was altered."""
+        """Read a message. Raises `DeliveryFailed` if it cannot be read, and `Tampered` if it was altered."""
         assert self.open_message is not None
         try:
             with self.open_message(content.reference) as file:

@@ -1,4 +1,4 @@
-"""The releases and discards of held messages, for the audit trail and as events."""
+"""Audit trail entries and events for actions on held messages, such as releases and discards."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ _EVENTS: Final = {
 
 
 class QuarantineTrail(AuditTrail):
-    """The acts on held messages: a release has begun, succeeded or failed, or a message was exported or discarded."""
+    """Audit trail of actions on held messages: the start, success or failure of a release, exports and discards."""
 
     name = "quarantine"
     machine = NAME

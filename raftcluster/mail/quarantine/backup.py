@@ -1,4 +1,4 @@
-"""The held messages in a backup: which ones belong there, where their copies are, and how they are restored."""
+"""Backup support for held messages: which ones to include, where to find their copies, and how to restore them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class MessageFiles(RecordedFiles):
-    """The files of the held messages, which are in the data directory's `folder`."""
+    """The files of the held messages, stored in `folder` within the data directory."""
 
     name = "held messages"
     table = f"{NAME}.{MESSAGES}"
@@ -35,7 +35,7 @@ class MessageFiles(RecordedFiles):
         self._folder = folder
 
     def open(self, host: Host, held_mail: HeldMail | None, census: Census) -> None:
-        """Join this to a node, which has no `held_mail` if it runs without the quarantine. `restore` needs no node."""
+        """Bind to a node. `held_mail` is None if it runs without the quarantine. `restore` works without a node."""
         self._host = host
         self._held_mail = held_mail
         self._census = census
@@ -75,7 +75,8 @@ class MessageFiles(RecordedFiles):
         store = MessageStore(directory / self._folder, sys.maxsize)  # The host's limit is unknown before it starts.
         for name, pieces in files:
             store.put(name, b"".join(pieces))
-            # The file gets the time of its message, or `FormerMail` would take it for mail held after the backup.
+            # Set the file's mtime to the message's time, or `FormerMail` would mistake it for mail held after the
+            # backup.
             received_at = time_of(name) // 1000
             with refusals(store.folder):
                 os.utime(store.folder / name, (received_at, received_at))

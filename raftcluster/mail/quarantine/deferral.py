@@ -1,4 +1,4 @@
-"""The failure of a release that may pass by itself. Unlike `delivery`, this module does not load `smtplib`."""
+"""The error for a temporary release failure. Unlike `delivery`, this module does not load `smtplib`."""
 
 from __future__ import annotations
 
@@ -6,4 +6,4 @@ from raftcluster.mail.quarantine.machine import DeliveryFailed
 
 
 class DeliveryDeferred(DeliveryFailed):
-    """The server is not reachable or has asked for patience, so a later release may work without any change."""
+    """The server is unreachable or reported a temporary error, so a later release may work without any change."""

@@ -1,14 +1,15 @@
 """Delivery of a released message to an SMTP server, with the captured envelope. RFC 5321, 1652, 1870, 3461, 6531.
 
-Each recipient gets a transaction of its own, so the server's answer is about that recipient only. The message is sent
-byte for byte, with dots doubled (RFC 5321, 4.5.2); one with bare CR or LF cannot be sent unchanged, and fails. The
-server should not filter it again. `serve --quarantine` uses `PostfixDelivery`, which also renames the filter's mark.
+Each recipient gets its own transaction, so the server's answer applies to that recipient only. The message is sent byte
+for byte, with dot-stuffing (RFC 5321, 4.5.2). A message with a bare CR or LF cannot be sent unchanged, and fails. The
+server should not filter the message again. `serve --quarantine` uses `PostfixDelivery`, which also renames the filter's
+mark.
 
     node.quarantine.attach(key, read, SmtpDelivery(lambda: smtplib.SMTP("127.0.0.1", 10026, timeout=30)))
 
-Until the message's last line is sent the server cannot have accepted it, so an earlier error is `DeliveryFailed`. After
-that line the answer is awaited for ten minutes, whatever the connection's timeout; a lost or garbled one is
-`OutcomeUnknown`.
+The server cannot have accepted the message before its last line is sent, so an earlier error is `DeliveryFailed`. After
+that line, the delivery waits ten minutes for the answer, regardless of the connection's timeout. A lost or garbled
+answer is `OutcomeUnknown`.
 """
 
 from __future__ import annotations
@@ -27,8 +28,7 @@ from raftcluster.mail.quarantine.machine import DeliveryFailed
 from raftcluster.mail.quarantine.marks import header_of, with_marks_renamed
 
 QUARANTINE_REPLY_SECONDS: Final = 600.0
-"""A delivery waits this long for the reply to its final dot (RFC 5321, 4.5.3.2.6), because giving
-up makes duplicates."""
+"""Timeout for the reply to the final dot (RFC 5321, 4.5.3.2.6). It is long because giving up causes duplicates."""
 
 
 BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
@@ -37,7 +37,7 @@ _AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
 
 
 class _Declarations(NamedTuple):
-    """What the command MAIL says about a message."""
+    """What the MAIL command declares about a message."""
 
     smtputf8: bool
     eight_bit: bool
@@ -48,33 +48,34 @@ class SmtpDelivery:
 
         deliver = SmtpDelivery(lambda: smtplib.SMTP("127.0.0.1", 10026, timeout=30))
 
-    Each recipient gets a connection of its own, and the message is sent byte for byte. The server should not filter it
-    again. Any thread may call it.
+    Each recipient gets its own connection, and the message is sent byte for byte. The server should not filter it
+    again. May be called from any thread.
     """
 
     def __init__(self, connect: Callable[[], smtplib.SMTP]) -> None:
-        """Make a delivery, which connects only when a message is released.
+        """Create a delivery. It connects only when a message is released.
 
         Args:
-            connect: It opens a connection, with TLS and authentication where they are needed. Its timeout should be at
-                most half the time of a claim. It may raise `OSError` and `smtplib.SMTPException`.
+            connect: A function that opens a connection, with TLS and authentication if needed. The connection's timeout
+                should be at most half the duration of a claim. The function may raise `OSError` and
+                `smtplib.SMTPException`.
         """
         self._connect = connect
 
     def __call__(self, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]) -> str:
-        """Send a message to one recipient. `Quarantine.release` calls this.
+        """Send a message to one recipient. Called by `Quarantine.release`.
 
         Args:
             envelope: The captured envelope.
             recipient: The one recipient of the envelope who gets the message.
             message: The message, with CRLF at the end of each line.
-            left: It returns the seconds that are left of the claim. Without any, the message is not completed.
+            left: A function that returns the seconds left on the claim. If none are left, the message is not completed.
 
         Returns:
             The server's answer.
 
         Raises:
-            DeliveryFailed: The server has certainly not accepted the message.
+            DeliveryFailed: The server definitely did not accept the message.
             OutcomeUnknown: The whole message was sent, but the server's answer was lost or garbled.
         """
         if found := BARE.search(message):
@@ -103,9 +104,9 @@ class SmtpDelivery:
     def _declarations(
         self, smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes
     ) -> _Declarations:
-        """Declare what the message needs by the RFCs, and raise `DeliveryFailed` if the server does not offer it."""
+        """Return the extensions that the RFCs require for the message. Raises `DeliveryFailed` if one is missing."""
         needs_utf8 = not (envelope.sender + recipient.address).isascii()
-        if envelope.smtputf8:  # Clients also declare it for mail that any server can take.
+        if envelope.smtputf8:  # Clients also declare it for mail that any server can accept.
             needs_utf8 |= not header_of(message).isascii()
             needs_utf8 |= smtp.has_extn("smtputf8") and not recipient.orcpt.isascii()
         needed = _Declarations(smtputf8=needs_utf8, eight_bit=not message.isascii())
@@ -118,7 +119,7 @@ class SmtpDelivery:
 
 
 class PostfixDelivery(SmtpDelivery):
-    """Hands a message back to the Postfix that has accepted it, so that it goes on as it would have unmarked."""
+    """Hands a message back to the Postfix that accepted it, so that it continues as if it had never been marked."""
 
     def __call__(self, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]) -> str:
         """Send the message as `SmtpDelivery` does, but with the filter's marks renamed."""
@@ -127,10 +128,10 @@ class PostfixDelivery(SmtpDelivery):
     def _declarations(
         self, smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes
     ) -> _Declarations:
-        """Declare SMTPUTF8 only if the client did, and demand nothing.
+        """Declare SMTPUTF8 only if the client did, and require no extension from the server.
 
-        Postfix takes any bytes without a declaration. With one that the client never made, it would bounce the message
-        at a next hop without SMTPUTF8, such as Dovecot.
+        Postfix accepts any bytes without a declaration. With one that the client never made, it would bounce the
+        message at a next hop without SMTPUTF8, such as Dovecot.
         """
         return _Declarations(
             smtputf8=envelope.smtputf8 and smtp.has_extn("smtputf8"),
@@ -179,7 +180,7 @@ def _deliver(
 
 
 def _stuffed_blocks(message: bytes) -> Iterator[bytes]:
-    """Yield the message in blocks, with each dot doubled that begins a line. `re.sub` would keep an object a line."""
+    """Yield the message in dot-stuffed blocks. Avoids `re.sub`, which would allocate an object per line."""
     for begin in range(0, len(message), _BLOCK):
         before = message[begin - 1 : begin] if begin else b"\n"
         yield (before + message[begin : begin + _BLOCK]).replace(b"\n.", b"\n..")[1:]
@@ -203,7 +204,7 @@ def _parameters(
 
 
 def _check_reply(wanted: int, code: int, text: bytes) -> str:
-    """Return the reply as text. Raises `DeliveryFailed` unless its first digit is the wanted one (RFC 5321, 4.2)."""
+    """Return the reply as a string. Raises `DeliveryFailed` if its first digit is not `wanted`'s (RFC 5321, 4.2)."""
     reply = f"{code} {text.decode('utf-8', 'backslashreplace')}"
     if code // 100 != wanted // 100:
         kind = DeliveryDeferred if code // 100 == 4 else DeliveryFailed

@@ -19,16 +19,15 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.quarantine import limits
 
 QUARANTINE_ADDRESS_BYTES: Final = 1_024
-"""An address may be this long. RFC 5321 (4.5.3.1.3) asks for 256 bytes, and longer ones than ours
-fit no SMTP command."""
+"""Maximum length of an address. RFC 5321 (4.5.3.1.3) requires 256 bytes; anything above ours fits no SMTP command."""
 QUARANTINE_ORCPT: Final = 500
-"""The parameter ORCPT may have this many characters (RFC 3461, 4.2)."""
+"""Maximum length of the ORCPT parameter, in characters (RFC 3461, 4.2)."""
 QUARANTINE_ENVID: Final = 100
-"""The parameter ENVID may have this many characters (RFC 3461, 4.4)."""
+"""Maximum length of the ENVID parameter, in characters (RFC 3461, 4.4)."""
 
 
 _PATH: Final = re.compile(rb'(?:"(?:[ !#-\[\]-~\x80-\xff]|\\[ -~\x80-\xff])*"|[!#-;=?-\[\]-~\x80-\xff])*')
-"""No control characters; space, brackets and the backslash only in a quoted string."""
+"""A valid address: no control characters; spaces, angle brackets and backslashes only in a quoted string."""
 _XTEXT: Final = re.compile(r"(?:[!-*,-<>-~]|\+[0-9A-F]{2})+", re.ASCII)
 _UTF8_TEXT: Final = re.compile(r"(?:[!-*,-<>-~\u00a1-\U0010ffff]|\+[0-9A-F]{2})+")
 _TYPE: Final = re.compile(r"[A-Za-z0-9-]+", re.ASCII)
@@ -42,7 +41,7 @@ class Recipient(NamedTuple):
     orcpt: str
     """The original recipient, `rfc822;xtext`; empty when the client gave none."""
     notify: str
-    """NEVER, or some of SUCCESS, FAILURE, DELAY with commas; empty when the client gave none."""
+    """NEVER, or a comma-separated subset of SUCCESS, FAILURE and DELAY; empty when the client gave none."""
 
 
 class Envelope:
@@ -53,16 +52,16 @@ class Envelope:
     """
 
     def __init__(self, sender: str | bytes, *, ret: str = "", envid: str = "", smtputf8: bool = False) -> None:
-        """Begin an envelope with the values of the command MAIL.
+        """Create an envelope from the values of the MAIL command.
 
         Args:
-            sender: The address without its angle brackets. It is empty for the null sender.
-            ret: The parameter RET, which is `FULL` or `HDRS`, if the client gave it.
-            envid: The parameter ENVID as the client wrote it, if it gave one.
-            smtputf8: Whether the client gave the parameter SMTPUTF8.
+            sender: The address without its angle brackets. Empty for the null sender.
+            ret: The RET parameter, `FULL` or `HDRS`, if the client gave it.
+            envid: The ENVID parameter as the client wrote it, if it gave one.
+            smtputf8: Whether the client gave the SMTPUTF8 parameter.
 
         Raises:
-            Rejected: A value cannot stand in MAIL.
+            Rejected: A value is not valid in MAIL.
         """
         self.sender = _path("sender", sender, empty=True)
         if ret.upper() not in ("", "FULL", "HDRS"):
@@ -80,18 +79,18 @@ class Envelope:
         return tuple(self._recipients)
 
     def rcpt(self, address: str | bytes, *, orcpt: str = "", notify: str = "") -> int:
-        """Add a recipient with the values of the command RCPT.
+        """Add a recipient from the values of the RCPT command.
 
         Args:
             address: The address without its angle brackets.
-            orcpt: The parameter ORCPT, such as `rfc822;b@example.org`, if the client gave it.
-            notify: The parameter NOTIFY, such as `NEVER` or `FAILURE,DELAY`, if the client gave it.
+            orcpt: The ORCPT parameter, such as `rfc822;b@example.org`, if the client gave it.
+            notify: The NOTIFY parameter, such as `NEVER` or `FAILURE,DELAY`, if the client gave it.
 
         Returns:
             The number of the recipient, counted from 1.
 
         Raises:
-            Rejected: A value cannot stand in RCPT, or there are 1,000 recipients already. The envelope stays as it was.
+            Rejected: A value is not valid in RCPT, or there are already 1,000 recipients. The envelope is unchanged.
         """
         if len(self._recipients) >= limits.QUARANTINE_RECIPIENTS:
             raise Rejected(
@@ -112,7 +111,7 @@ class Envelope:
 
     @classmethod
     def of(cls, values: Value) -> Self:
-        """Return the envelope with these `values`. Raises `Rejected` when they are malformed."""
+        """Build an envelope from the result of `values`. Raises `Rejected` if it is malformed."""
         match values:
             case [bytes(sender), str(ret), str(envid), bool(smtputf8), list(recipients)]:
                 made = cls(sender, ret=ret, envid=envid, smtputf8=smtputf8)

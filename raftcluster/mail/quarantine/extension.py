@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 QUARANTINE_STREAMS: Final = 16
-"""A node serves this many requests of members for messages at once. Further ones are refused and come again."""
+"""Maximum number of concurrent message requests from members. Further ones are refused and retried."""
 
 
 FOLDER: Final = "quarantine"
@@ -44,15 +44,15 @@ class HoldingSettings(NamedTuple):
     """The settings of a node that keeps the messages itself, as with `serve --quarantine`."""
 
     listen: str | tuple[str, int]
-    """The address at which it takes mail by LMTP."""
+    """The address on which the node accepts mail over LMTP."""
     release: str | tuple[str, int]
-    """The SMTP server that gets released mail."""
+    """The SMTP server that receives released mail."""
     size: int
     """The limit of held messages on this host, in bytes."""
 
 
 class QuarantineExtension(Extension, Perishable):
-    """Has `quarantine` once it is open. Without `holding`, the embedding program keeps the messages."""
+    """Provides `quarantine` once opened. Without `holding`, the embedding application stores the messages."""
 
     name = "quarantine"
     calls = CALLS
@@ -97,7 +97,7 @@ class QuarantineExtension(Extension, Perishable):
         self._message_files.open(context.host, self.held_mail, self.census)
 
     def _open_held_mail(self, context: NodeContext, holding: HoldingSettings) -> HeldMail:
-        from raftcluster.mail.quarantine.held_mail import HeldMail  # It imports smtplib, which takes long.
+        from raftcluster.mail.quarantine.held_mail import HeldMail  # It imports the slow smtplib.
 
         return HeldMail(
             context.host,
@@ -124,7 +124,7 @@ class QuarantineExtension(Extension, Perishable):
             for thread in self.held_mail.threads:
                 thread.start()
                 self._parts.callback(thread.close)
-        self._parts.callback(self.quarantine.close)  # It closes first, to wake the releases that wait.
+        self._parts.callback(self.quarantine.close)  # Closed first, to wake up waiting releases.
 
     @contextmanager
     def serving(self, wait_for_quorum: Callable[[], None]) -> Iterator[None]:

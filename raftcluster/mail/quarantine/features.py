@@ -7,7 +7,7 @@ from typing import Final
 from raftcluster.internal.feature_gate import FeatureTable
 
 UPKEEP: Final = "raftcluster.quarantine-upkeep"
-"""This feature is enabled at the first use of one of its additions. Until then the quarantine is that of 0.2."""
+"""Feature that is enabled on first use of one of its additions. Until then, the quarantine behaves as in 0.2."""
 
 FEATURES: Final = FeatureTable(
     {

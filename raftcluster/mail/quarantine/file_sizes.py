@@ -1,4 +1,4 @@
-"""The names and sizes of a store's files in memory, in 24 bytes for each file."""
+"""In-memory index of the names and sizes of a store's files, using 24 bytes per file."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from typing import Final
 from raftcluster.mail.quarantine.id_set import find_aligned
 
 FINGERPRINT_DIGITS: Final = 20
-"""An id ends with this many digits of a hash of envelope and message. The time comes before them."""
+"""Number of trailing digits of an id that are a hash of envelope and message. The timestamp precedes them."""
 GROUPS: Final = 16**3
-"""The last three digits of an id are the number of its group. Members compare groups, so this never changes."""
+"""Number of groups. An id's last three digits select its group. Members compare groups, so this must never change."""
 
 _ROW: Final = Struct(">16sQ")
-"""A row has the id with its fingerprint in front, and the size."""
+"""Row layout: the id, with its fingerprint moved to the front, and the size."""
 _CHECKSUM: Final = Struct(">Q")
 CHECKSUMS_BYTES: Final = GROUPS * _CHECKSUM.size
 
 
 class FileSizes:
-    """Maps ids to sizes, and finds an id by its fingerprint. The caller has a lock around it."""
+    """Maps ids to file sizes, and finds an id by its fingerprint. The caller must provide locking."""
 
     def __init__(self) -> None:
         self._groups = [bytearray() for _ in range(GROUPS)]
@@ -42,14 +42,14 @@ class FileSizes:
         return _ident(_ROW.unpack_from(rows, offset)[0]) if offset >= 0 else None
 
     def add(self, ident: str, size: int) -> None:
-        """Note a file that is not noted yet."""
+        """Add a file, which must not be in the index yet."""
         group = group_of(ident)
         self._groups[group] += _ROW.pack(_key(ident), size)
         self._checksums[group] ^= _checksum(ident)
         self.total += size
 
     def remove(self, ident: str) -> None:
-        """Forget a file, if it is noted."""
+        """Remove a file from the index, if present."""
         group = group_of(ident)
         rows = self._groups[group]
         if (offset := find_aligned(rows, _key(ident), _ROW.size)) >= 0:

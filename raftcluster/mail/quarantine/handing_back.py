@@ -1,11 +1,12 @@
-"""Releases a message through the host that has held it, if this host's Postfix would treat it differently.
+"""Releases a message through the host that held it, if this host's Postfix would treat it differently.
 
-A host's port for released mail does only what that host's own held mail still lacks. Mail that a backup MX has held
-lacks more: the aliases and the filters of the primary. So each host has an *outline* of its Postfix, and remembers
-those of the others. Hosts with equal outlines release each other's mail, also while one of them is down.
+A host's port for released mail performs only the steps that its own held mail has not been through yet. Mail held by a
+backup MX needs more: the aliases and the filters of the primary. Each host therefore has an *outline*, a summary of its
+Postfix configuration, and remembers those of the others. Hosts with equal outlines release each other's mail, even
+while one of them is down.
 
-The host that releases has the claim. It sends the envelope and the message to the other, which asks for the time that
-is left of the claim before it completes the delivery. Until that question is answered, nothing can have been delivered.
+The releasing host holds the claim. It sends the envelope and the message to the other host, which asks for the time
+left on the claim before it completes the delivery. Until that question is answered, nothing can have been delivered.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ from raftcluster.transport.stream import Stream
 
 RELEASE_STREAM: Final = "quarantine-release"
 OUTLINE_SECONDS: Final = 60.0
-"""A host asks the others for their outlines this often, and before it releases their mail."""
+"""Interval at which a host fetches the outlines of the other hosts. It also does so before releasing their mail."""
 FIRST_OUTLINE_SECONDS: Final = 5.0
 OUTCOME_SECONDS: Final = 660.0
-"""This outlasts the other host's wait for the answer of its Postfix."""
+"""Timeout for the outcome of a remote delivery. Longer than the other host's timeout for its Postfix."""
 
 _CHUNK_BYTES: Final = 256 * KIB
 _KEY_PREFIX: Final = b"quarantine-outline/"
@@ -43,27 +44,28 @@ _RELAYED: Final = "the domains that it relays"
 _ERRORS: Final = {each.__name__: each for each in (DeliveryDeferred, DeliveryFailed, OutcomeUnknown)}
 
 Outline = dict[str, str]
-"""Maps parameters to what matters about them. It is empty for a host whose Postfix is not known."""
+"""Maps Postfix parameters to the relevant part of their values. Empty if the host's configuration is unknown."""
 
 
 def to_outline(configuration: Configuration) -> Outline:
-    """Return what must be equal on two hosts for each to release the mail of the other."""
+    """Return the parts of the configuration that must be equal for two hosts to release each other's mail."""
     used = {setting.rpartition("/")[2] for setting, value in configuration.settings() if value}
     outline = {name: "set" if name in used else "" for name in _OUTLINED}
 
     def items(name: str) -> set[str]:
         return {item.lower().removeprefix("proxy:") for item in split_list(configuration.value(name))}
 
-    # A host's own names differ on equal hosts, and mail to them is not relayed even if relay_domains has them.
+    # A host's own names differ even between equivalent hosts, and mail to them is not relayed even if they are in
+    # relay_domains.
     outline[_RELAYED] = " ".join(sorted(items("relay_domains") - items("mydestination") - items("myhostname")))
-    # A host of release 0.4 knows only this form.
+    # Hosts with release 0.4 understand only this form.
     written = configuration.value("relay_domains")
     outline["relay_domains"] = "" if written == configuration.value("mydestination") else written
     return outline
 
 
 def differences(own: Outline, theirs: Outline) -> list[str]:
-    """Return the names of the things in which two outlines differ."""
+    """Return the names of the entries in which two outlines differ."""
     names = [name for name in own if name in theirs]
     if _RELAYED in names:
         names.remove("relay_domains")
@@ -71,12 +73,12 @@ def differences(own: Outline, theirs: Outline) -> list[str]:
 
 
 class HandingBack(Background):
-    """Its thread keeps the outlines of the other hosts. Any thread may call the methods."""
+    """Chooses the host that delivers a released message. Its thread refreshes the peers' outlines. Thread-safe."""
 
     def __init__(
         self, links: MemberLinks, local: LocalStore, other_members: Callable[[], Mapping[str, str]], deliver: Deliver
     ) -> None:
-        """`other_members` returns their ids by their names, and `deliver` hands a message to this host's Postfix."""
+        """`other_members` returns member ids by name, and `deliver` hands a message to this host's Postfix."""
         super().__init__(
             "outlines", first_pause=FIRST_OUTLINE_SECONDS, postpone_seconds=OUTLINE_SECONDS, close_seconds=1.0
         )
@@ -87,7 +89,7 @@ class HandingBack(Background):
         self._own: tuple[Configuration, list[int] | None] | None = None
 
     def delivery_for(self, holder: str) -> Deliver:
-        """Return the delivery for mail that the host `holder` has held. Raises `DeliveryDeferred` if there is none."""
+        """Return the delivery for mail that the host `holder` held. Raises `DeliveryDeferred` if there is none."""
         peer = self._other_members().get(holder)
         if peer is None or not (own := self._own_outline()):
             return self._deliver
@@ -105,7 +107,7 @@ class HandingBack(Background):
         )
 
     def serve(self, stream: Stream) -> None:
-        """Answer a member's request. This runs on the thread of the stream."""
+        """Answer a member's request. Runs on the stream's thread."""
         match stream.receive():
             case ["outline"]:
                 stream.send(self._own_outline())
@@ -123,7 +125,7 @@ class HandingBack(Background):
     def _own_outline(self) -> Outline:
         own = self._own
         if own is None or own[1] != change_times(own[0].directory):
-            with suppress(Refusal):  # The alarm `postfix-unchecked` reports that. The last outline stands.
+            with suppress(Refusal):  # The alarm `postfix-unchecked` reports this. Keep the last outline.
                 times = None if own is None else change_times(own[0].directory)
                 configuration = read_configuration()
                 own = self._own = None if configuration is None else (configuration, times)

@@ -1,7 +1,7 @@
-"""The header of a held message as a mail client shows it. Its sender wrote it, so the caller must escape it.
+"""Decodes a held message's header as a mail client would. It comes from the sender, so callers must escape it.
 
-The module `email` of the standard library takes the label of a character set at its word, and so damages much of the
-mail that clients show well. It also leaves a character undecoded that is split over two encoded words.
+The standard library's `email` module trusts charset labels, and therefore garbles a lot of mail that clients display
+correctly. It also fails to decode a character that is split across two encoded words.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 from raftcluster.internal.limits import KIB
 
 QUARANTINE_HEADER_BYTES: Final = 64 * KIB
-"""This much of a message's header is read. It fits a frame when it is decoded."""
+"""Maximum number of header bytes that are read. The decoded result fits in a frame."""
 
 
 _FIELD: Final = re.compile(rb"^([!-9;-~]+)[ \t]*:(.*)", re.MULTILINE)
@@ -29,7 +29,7 @@ _NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/]")
 
 _WESTERN: Final = "cp1252"
 _CODECS: Final = {*aliases.values(), "cp874", "koi8_u"}
-"""Only these names are looked up, because Python remembers for ever each name that it has not found."""
+"""The only codec names that are looked up, because Python caches every failed lookup forever."""
 _LABELS: Final = {
     "iso_8859_8_i": "iso8859_8",
     "iso_8859_8_e": "iso8859_8",
@@ -54,7 +54,7 @@ _SUPERSETS: Final = {
     "big5": "cp950",
     "iso2022_jp": "iso2022_jp_ext",
 }
-"""Senders label text with the first character set although it has signs of the second, so clients read the second."""
+"""Charsets that senders declare, mapped to the supersets that they really use and that mail clients decode with."""
 
 
 def read_headers(message: bytes, *names: str) -> list[tuple[str, str]]:
@@ -80,7 +80,7 @@ def header_end(message: bytes) -> int:
 
 
 def _text(value: bytes, body_label: str) -> str:
-    """Decode a field. Raw bytes that are not UTF-8 are taken to be in the character set of the body."""
+    """Decode a field. Raw bytes that are not UTF-8 are assumed to be in the body's character set."""
     text = _strictly(value, "utf_8", _codec(body_label)) if not value.isascii() else value.decode()
     if text is None:
         text = value.decode(_WESTERN, "replace")
@@ -106,7 +106,7 @@ def _bytes(encoding: str, text: str) -> bytes:
 
 
 def _strictly(data: bytes, *candidates: str | None) -> str | None:
-    """Return the text in the first of these codecs in which the bytes are valid."""
+    """Decode `data` with the first of the codecs in which it is valid, or return None."""
     for codec in filter(None, candidates):
         with suppress(UnicodeError):
             return data.decode(codec)
@@ -120,7 +120,7 @@ def _codec(label: str) -> str | None:
     if name not in _CODECS:
         return None
     try:
-        b"\0\0\0\0".decode(name, "replace")  # This refuses a codec that makes no text, such as zlib.
+        b"\0\0\0\0".decode(name, "replace")  # Rejects codecs that do not produce text, such as zlib.
     except LookupError:
         return None
     return _SUPERSETS.get(name, name)

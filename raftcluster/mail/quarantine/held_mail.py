@@ -1,8 +1,8 @@
-"""The held mail of one host: it takes messages for `node.quarantine`, and hands released ones back to Postfix.
+"""The held mail of one host: accepts messages for `node.quarantine`, and hands released ones back to Postfix.
 
-A message is written to the store, then captured, and only then acknowledged. If the answer is lost, Postfix sends the
-same bytes again, perhaps days later. Their fingerprint finds the file, and so the ident, under which a repeated capture
-changes nothing.
+A message is written to the store, then captured, and only then acknowledged. If the acknowledgment is lost, Postfix
+sends the same bytes again, perhaps days later. Their fingerprint identifies the existing file and its id, which makes
+the repeated capture a no-op.
 """
 
 from __future__ import annotations
@@ -50,19 +50,19 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0
-"""The deadline of a capture outlasts an election, because Postfix would try again only after five minutes."""
+"""Timeout of a capture. It outlasts an election, because Postfix would only retry after five minutes."""
 
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
-"""This key is public, so the seal only detects damage. It neither prevents forgery nor encrypts anything."""
+"""The sealing key. It is public, so the seal only detects damage: it neither prevents forgery nor encrypts anything."""
 HELO: Final = "quarantine.raftcluster.invalid"
-"""The name under which released mail is sent, and by which it is recognized if it comes back."""
+"""The HELO name for released mail, by which the mail is recognized if it comes back."""
 _CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]")
 """HELO name, host name and address in the `Received:` line that Postfix has added."""
 
 
 class HeldMail:
-    """Attaches a store and a delivery to `quarantine`, and owns the receiver and the copies. Any thread may use it."""
+    """Attaches a store and a delivery to `quarantine`, and owns the receiver and the copies. Thread-safe."""
 
     def __init__(
         self,
@@ -106,10 +106,10 @@ class HeldMail:
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
-        """They are closed in the reverse order, so that `copies` ends the streams on which the search may wait."""
+        """Background threads. Closed in reverse order, so that `copies` aborts streams that the search may block on."""
 
     def close(self) -> None:
-        """Stop receiving. A second call does nothing."""
+        """Stop receiving. Idempotent."""
         self.receiver.close()
 
     def hand_over(self) -> None:
@@ -118,16 +118,16 @@ class HeldMail:
         self._only_copies.hand_over()
 
     def hold(self, envelope: Envelope, message: bytes | bytearray) -> str:
-        """Hold a message and return its id. The same message is held only once, however often it is given.
+        """Hold a message and return its id. Idempotent: the same message is held only once.
 
-        The errors are those of `MessageStore.put` and `Quarantine.capture`.
+        Raises the errors of `MessageStore.put` and `Quarantine.capture`.
         """
         digest = hashlib.sha256(message).digest()
         headers = read_headers(bytes(message[:QUARANTINE_HEADER_BYTES]), "subject", "message-id", "received")
         first = {name.lower(): value for name, value in reversed(headers)}
         with self._stored(envelope, digest, message) as ident:
             try:
-                self._quarantine.show(ident)  # A capture under this node's former name would be another command.
+                self._quarantine.show(ident)  # A capture under this node's former name would be a different command.
             except UnknownMessage:
                 self._quarantine.capture(
                     envelope,
@@ -144,13 +144,13 @@ class HeldMail:
         return ident
 
     def probe(self) -> None:
-        """Use the folders and the cluster as `hold` does, but hold nothing. Raises the errors of `hold`."""
+        """Exercise the folders and the cluster as `hold` does, but hold nothing. Raises the errors of `hold`."""
         self.store.probe()
         self.unacknowledged.acknowledge("probe")
         self._host.query(NAME, _read_lifetime, consistency="linearizable", deadline=QUARANTINE_CAPTURE_SECONDS)
 
     def status(self) -> OptionalStatus:
-        """This part of the node's status. This never waits."""
+        """Return the quarantine's part of the node's status. Never blocks."""
         tally = self.copies.tally()
         return {
             "quarantine": {
@@ -168,7 +168,7 @@ class HeldMail:
     def unready_reason(self) -> str | None:
         """Return why this host is not ready, or None if it has the held messages.
 
-        The text is public. This never waits.
+        The reason is publicly visible. Never blocks.
         """
         tally = self.copies.tally()
         if tally.to_fetch.number:
@@ -176,7 +176,7 @@ class HeldMail:
         return None if tally.is_complete else "the held messages are not counted yet"
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes."""
+        """Return the messages of the active alarms, by code."""
         full = self.room.refusal() or self.copies.trouble or self.room.alarm()
         alarms = {"quarantine-full": full, "quarantine-loop": self._loop, "quarantine-copies": self._copies_alarm()}
         return {code: text for code, text in alarms.items() if text}
@@ -210,7 +210,7 @@ class HeldMail:
 
     @contextmanager
     def _stored(self, envelope: Envelope, digest: bytes, message: bytes | bytearray) -> Iterator[str]:
-        """Write a message and give its id. The file is not deleted while the `with` block captures it."""
+        """Write a message and yield its id. The file is not deleted while the `with` block captures it."""
         *sender, recipients = envelope.values()
         fingerprint = hashlib.sha256(codec.pack([sender, sorted(recipients), digest])).hexdigest()[:FINGERPRINT_DIGITS]
         with ExitStack() as protection:
@@ -253,12 +253,12 @@ class HeldMail:
 
 
 def _read_lifetime(tables: ReadTables, now: int) -> float:
-    """Return the lifetime of a new message, which must outlast the jump of cluster time that is held back."""
+    """Return the lifetime for a new message, extended to survive a pending jump of cluster time."""
     jump_ms = unconfirmed_ms(now, time.time() * 1000)
     if not jump_ms:
         return QUARANTINE_SECONDS
-    # Whole days keep a repeated capture the same command.
+    # Round to whole days, so that a retried capture is the same command.
     lifetime = read_settings(tables).retention + math.ceil(jump_ms / DAY_MS) * 86_400
-    if lifetime == QUARANTINE_SECONDS:  # This very number would stand for the retention.
+    if lifetime == QUARANTINE_SECONDS:  # This exact value would mean "use the retention".
         lifetime += 1
     return min(lifetime, QUARANTINE_MAX_SECONDS)

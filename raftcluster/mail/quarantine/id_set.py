@@ -1,4 +1,4 @@
-"""A sorted set of message ids that takes 16 bytes for each, where a `set` of texts would take 120."""
+"""A compact sorted set of message ids: 16 bytes per id, where a `set` of strings would need 120."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from typing import Final
 from raftcluster.mail.quarantine.machine import ID_BYTES
 
 _PAGE_IDS: Final = 256
-"""A page is split when it has twice this many ids."""
+"""Target number of ids per page. A page is split when it reaches twice this number."""
 
 
 class IdSet:
-    """Ids in hexadecimal, packed into pages. A change rewrites a page, so neighbouring ids are best changed together.
+    """Set of hexadecimal ids, packed into pages. A change rewrites a page, so change neighboring ids together.
 
-    Any thread may call the methods, also while another one iterates.
+    Thread-safe, even while another thread iterates.
     """
 
     def __init__(self, ids: Iterable[str] = ()) -> None:
         self._lock = threading.Lock()
         self._pages = [b""]
+        # Page i contains the ids from `_starts[i]` up to, but excluding, `_starts[i + 1]`.
         self._starts = [""]
-        """Each page has the ids from its start on, and before the start of the next page."""
         self._length = 0
         self.add(ids)
 
@@ -36,21 +36,21 @@ class IdSet:
         return find_aligned(page, bytes.fromhex(ident), ID_BYTES) >= 0
 
     def add(self, ids: Iterable[str]) -> None:
-        """Add these ids."""
+        """Add `ids` to the set."""
         self._change(ids, set.update)
 
     def remove(self, ids: Iterable[str]) -> None:
-        """Remove those of these ids that are in the set."""
+        """Remove `ids` from the set, ignoring those that are absent."""
         if self._length:
             self._change(ids, set.difference_update)
 
     def among(self, ids: Iterable[str]) -> list[str]:
-        """Return those of these ids that are in the set, in ascending order."""
+        """Return the subset of `ids` that is in the set, in ascending order."""
         with self._lock:
             return [ident for at, part in self._parts(ids) for ident in sorted({*part} & {*_unpack(self._pages[at])})]
 
     def after(self, ident: str, count: int) -> list[str]:
-        """Return the `count` lowest ids above `ident`, in ascending order. The empty text is below all ids."""
+        """Return the `count` lowest ids above `ident`, in ascending order. The empty string sorts before all ids."""
         found: list[str] = []
         with self._lock:
             at = bisect_right(self._starts, ident) - 1
@@ -72,14 +72,14 @@ class IdSet:
         return found[:count]
 
     def batches(self, count: int) -> Iterator[list[str]]:
-        """Yield all ids in lists of up to `count`, newest first. Each list is read when it is asked for."""
+        """Yield all ids in lists of up to `count`, newest first. Each list is read lazily."""
         last = "g"  # This sorts after every hexadecimal digit.
         while ids := self.before(last, count):
             last = ids[-1]
             yield ids
 
     def _parts(self, ids: Iterable[str]) -> Iterator[tuple[int, list[str]]]:
-        """Yield the number of each page to which some of these ids belong, with those ids."""
+        """Group `ids` by page, and yield (page number, ids) pairs."""
         ordered = sorted(ids)
         begin = 0
         while begin < len(ordered):
@@ -110,7 +110,7 @@ class IdSet:
 
 
 def find_aligned(rows: bytes | bytearray, beginning: bytes, width: int) -> int:
-    """Return the offset of the first row of `width` bytes that begins with these bytes, or -1."""
+    """Return the offset of the first row of `width` bytes that starts with `beginning`, or -1."""
     offset = rows.find(beginning)
     while offset > 0 and offset % width:
         offset = rows.find(beginning, offset + 1)

@@ -1,4 +1,4 @@
-"""The ids of held messages. An id begins with the time at which it was made, and the rest of it is random."""
+"""Ids of held messages: a creation timestamp followed by random bytes."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ _TIME_BYTES: Final = 6
 
 
 def make_id(milliseconds: int) -> str:
-    """Return a new id that begins with this cluster time."""
+    """Return a new id whose timestamp is the given cluster time."""
     return (milliseconds.to_bytes(_TIME_BYTES, "big") + os.urandom(ID_BYTES - _TIME_BYTES)).hex()
 
 
 def to_ident(id: str) -> bytes:
-    """Return an id in the bytes that tables and commands use. Raises `Rejected` if it is malformed."""
+    """Convert an id to the bytes used in tables and commands. Raises `Rejected` if it is malformed."""
     try:
         ident = bytes.fromhex(id)
     except (TypeError, ValueError):
@@ -32,10 +32,10 @@ def to_ident(id: str) -> bytes:
 
 
 def time_of(ident: str) -> int:
-    """Return the cluster time with which an id begins, in milliseconds."""
+    """Return the timestamp of an id, in milliseconds of cluster time."""
     return int(ident[: 2 * _TIME_BYTES], 16)
 
 
 def id_at(milliseconds: int) -> str:
-    """Return the id that comes before all that `make_id` has made since that time."""
+    """Return the lowest id with the given timestamp: a lower bound for the ids created since then."""
     return milliseconds.to_bytes(_TIME_BYTES, "big").ljust(ID_BYTES, b"\0").hex()

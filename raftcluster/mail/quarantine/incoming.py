@@ -1,6 +1,6 @@
-"""Messages while they arrive: each is read in blocks into a file without a name, and only a few are in memory at once.
+"""Buffers for incoming messages. Each is read in blocks into an unnamed file, and few are in memory at a time.
 
-A sender chooses the number of lines, so nothing here makes an object for each line. `split` and `re.sub` would.
+The sender controls the number of lines, so nothing here allocates an object per line, as `split` and `re.sub` would.
 """
 
 from __future__ import annotations
@@ -19,12 +19,11 @@ from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.store import has_disk_room
 
 QUARANTINE_INCOMING_MESSAGES: Final = 32
-"""This many messages are read or stored at once. By default, Postfix sends up to 20."""
+"""Maximum number of messages being read or stored concurrently. By default, Postfix sends up to 20."""
 QUARANTINE_INCOMING_BYTES: Final = 256 * MIB
-"""The messages that are being read or stored may together be this large. Twenty of Postfix's default limit of 10 MB
-fit."""
+"""Maximum total size of the messages being read or stored. Enough for twenty at Postfix's default limit of 10 MB."""
 QUARANTINE_LOADED_BYTES: Final = 32 * MIB
-"""The messages that are in memory to be stored may together be this large. A larger one is there alone."""
+"""Maximum total size of the messages loaded into memory for storing. A larger message is loaded on its own."""
 
 assert limits.QUARANTINE_MESSAGE_BYTES <= QUARANTINE_INCOMING_BYTES, "The largest message is taken when it comes alone."
 
@@ -32,27 +31,27 @@ assert limits.QUARANTINE_MESSAGE_BYTES <= QUARANTINE_INCOMING_BYTES, "The larges
 log = logging.getLogger("raftcluster.quarantine")
 
 _SMALL_BYTES: Final = 256 * KIB
-"""A message stays in memory while it is no larger than this."""
+"""Size up to which a message is buffered in memory."""
 _CRLF: Final = b"\r\n"
 _END: Final = b"\r\n.\r\n"
 _NO_BYTE: Final = "\u0100"
-"""No byte is decoded to this character in Latin-1, so it can stand for a line end for a moment."""
+"""A temporary placeholder for line ends: no byte decodes to this character in Latin-1."""
 
 
 class DataDecoder:
-    """Turns what a client sends after DATA into the message, wherever the blocks are cut (RFC 5321, 4.5.2).
+    """Incremental decoder for what a client sends after DATA, regardless of block boundaries (RFC 5321, 4.5.2).
 
-    A CR or LF that is not part of a CRLF becomes a space: SMTP cannot carry it, so it could never be released.
+    A bare CR or LF becomes a space: SMTP cannot carry it, so the message could otherwise never be released.
     """
 
     def __init__(self) -> None:
         self.rest: bytes | None = None
-        """What the client has sent after the message. It is None until the message has ended."""
-        self._undecided = _CRLF  # With the line end of the command before it, the first line is like every other.
+        """The bytes that the client sent after the message. None until the message has ended."""
+        self._undecided = _CRLF  # Start with the command's line end, so the first line is no special case.
         self._has_begun = False
 
     def decode(self, block: bytes) -> bytes:
-        """Return the next part of the message. Up to four bytes wait until the next block shows what they mean."""
+        """Return the next part of the message. Up to four ambiguous bytes are held back until the next block."""
         data = self._undecided + block
         if (end := data.find(_END)) >= 0:
             self.rest = data[end + len(_END) :]
@@ -75,20 +74,20 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 
 
 class Intake:
-    """The messages that are being read or stored. Only the receiver's thread may use it, except `is_busy`."""
+    """The messages being read or stored. Only the receiver's thread may use it, except for `is_busy`."""
 
     def __init__(self, folder: Path, job: Job) -> None:
-        """Large messages wait on the disk of `folder`. A failure of that disk counts as a failure of `job`."""
+        """Large messages are spooled to `folder`. A failure of its disk counts as a failure of `job`."""
         self.folder = folder
         self.job = job
         self._messages: set[IncomingMessage] = set()
         self._loaded_bytes = 0
+        # Messages are loaded in order of arrival, so that small ones cannot starve a large one.
         self._queue = asyncio.Lock()
-        """Messages are loaded in the order of their arrival, so that small ones cannot keep a large one waiting."""
         self._unloaded = asyncio.Event()
 
     def is_busy(self) -> bool:
-        """Say whether the number of messages in progress is at its limit."""
+        """Return whether the number of messages in progress is at its limit."""
         return len(self._messages) >= QUARANTINE_INCOMING_MESSAGES
 
     def room(self) -> int:
@@ -97,7 +96,7 @@ class Intake:
 
     @contextmanager
     def message(self) -> Iterator[IncomingMessage]:
-        """Begin a message, which counts against the limits until the `with` block ends."""
+        """Start a new message, which counts against the limits until the `with` block exits."""
         message = IncomingMessage(self)
         self._messages.add(message)
         try:
@@ -108,7 +107,7 @@ class Intake:
 
     @asynccontextmanager
     async def memory_for(self, message: IncomingMessage) -> AsyncIterator[None]:
-        """Wait until a message may be in memory as a whole, which it may until the `with` block ends."""
+        """Wait until the whole message fits in the memory budget, and reserve that memory for the `with` block."""
         async with self._queue:
             while self._loaded_bytes and self._loaded_bytes + message.size > QUARANTINE_LOADED_BYTES:
                 self._unloaded.clear()
@@ -122,11 +121,11 @@ class Intake:
 
 
 class IncomingMessage:
-    """The buffer of one message. It is dropped as soon as it passes a limit, which leaves its room to the others."""
+    """Buffer for one message. It is dropped as soon as it exceeds a limit, which frees capacity for other messages."""
 
     def __init__(self, intake: Intake) -> None:
         self.size = 0
-        """The bytes that have arrived. They are still counted after the buffer is dropped."""
+        """Number of bytes received. Counting continues after the buffer is dropped."""
         self._intake = intake
         self._buffer = tempfile.SpooledTemporaryFile(  # noqa: SIM115 - `drop` closes it.
             _SMALL_BYTES, prefix=".", suffix=".new", dir=str(intake.folder)
@@ -139,7 +138,7 @@ class IncomingMessage:
 
     @property
     def is_dropped(self) -> bool:
-        """Whether the message has passed its own limit, or that of all messages in progress, or of the disk."""
+        """Whether the buffer was dropped, as when the message exceeded its own limit, the total limit or the disk's."""
         return self._buffer.closed
 
     def append(self, part: bytes) -> None:
@@ -161,15 +160,16 @@ class IncomingMessage:
             self.drop()
 
     def drop(self) -> None:
-        """Give up the buffer. A second call does nothing."""
+        """Discard the buffer. Idempotent."""
         with suppress(OSError):
             self._buffer.close()
 
     @contextmanager
     def content(self) -> Iterator[bytearray]:
-        """Give a message that was not dropped. An empty one gets a line end, which a release needs.
+        """Yield the bytes of a message that was not dropped. An empty one gets a line end, which a release needs.
 
-        It is emptied after the `with` block, since an exception's traceback may keep it until a garbage collection.
+        The bytearray is cleared after the `with` block, because a traceback could keep it alive until garbage
+        collection.
         """
         message = bytearray(self.size) if self.size else bytearray(_CRLF)
         try:

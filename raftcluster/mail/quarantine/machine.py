@@ -1,4 +1,4 @@
-"""The quarantine's tables: captured messages, and the release to each of their recipients.
+"""The quarantine's state machine: captured messages, and the release to each of their recipients.
 
 Tables
     messages  id -> [envelope, digest, size, reference, reason, lifetime, node, seal]: never changes
@@ -20,17 +20,18 @@ Commands
     ["evict", ids, node name]                                                           -> the ids that are gone
     ["settings", changes, author, node name, reason]                                    -> None
 
-`claim-again` also takes a recipient from delivered to claimed, if no other claim came since the one that it names. The
-recipient then counts as not having the message until this claim has delivered it.
+`claim-again` can also move a recipient from delivered to claimed, provided that no other claim was made since the one
+that it names. The recipient then counts as not having the message until this claim delivers it.
 
 States of a release: held -> claimed -> delivered | failed; failed -> claimed; claimed -> claimed again once `until` has
-passed. At any moment at most one claim on a recipient is valid, and a token is greater than all earlier ones. Only the
-holder of the claim may report `failed`. `delivered` is a fact, and may be reported under a later node's claim too: then
-no other node can claim, and if both have delivered, `deliveries` is 2. A message outlives every claim on it.
+passed. At most one claim on a recipient is valid at any time, and each token is greater than all earlier ones. Only the
+holder of the claim may report `failed`. `delivered` is a fact, so it may be reported even while another node holds a
+later claim. No other node can claim after that, and if both delivered, `deliveries` is 2. A message outlives every
+claim on it.
 
-A full quarantine refuses, unless the settings have the oldest messages give way. A message with the default lifetime is
-held for the retention of the settings. When that changes, the ticks give each such message its new expiry, oldest
-first.
+A full quarantine rejects new messages, unless the settings allow it to evict the oldest. A message with the default
+lifetime is held according to the `retention` setting. When that setting changes, subsequent ticks give each such
+message its new expiry, oldest first.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -75,13 +76,13 @@ from raftcluster.mail.quarantine.settings import (
 from raftcluster.mail.trail import ACTS
 
 QUARANTINE_REFERENCE_BYTES: Final = 1 * KIB
-"""The reference by which a message is found in its store may be this long."""
+"""Maximum length of the reference that locates a message in its store."""
 QUARANTINE_MAX_SECONDS: Final = 365 * 86_400.0
-"""A message is held for at most a year."""
+"""Maximum lifetime of a held message: one year."""
 QUARANTINE_KEY_BYTES: Final = 32
-"""The cluster's key for HMAC is as long as the digest (RFC 2104, 3)."""
+"""Minimum length of the cluster's HMAC key: that of the digest (RFC 2104, 3)."""
 QUARANTINE_CLAIM_MAX_SECONDS: Final = 3_600.0
-"""A message can be claimed for at most an hour."""
+"""Maximum duration of a claim: one hour."""
 
 
 NAME: Final = "quarantine"
@@ -89,13 +90,13 @@ MESSAGES: Final = "messages"
 STATES: Final = "states"
 RELEASES: Final = "releases"
 EXPIRIES: Final = "expiries"
-SWEEP_ROWS: Final = 1_000  # that one tick removes, or one message
+SWEEP_ROWS: Final = 1_000  # Rows removed per tick. A message is always removed as a whole.
 BATCH_MESSAGES: Final = 250
-"""One command or tick discards, evicts or changes the expiry of at most this many messages."""
+"""Maximum number of messages that one command or tick discards, evicts or gives a new expiry."""
 SINGLE_ACTS: Final = 20
-"""Up to this many messages that are discarded together get an act each. More would crowd others out of the trail."""
+"""Largest bulk discard that gets one audit entry per message. More would crowd other entries out of the trail."""
 RETENTION: Final = b"retention"
-"""This row of `state` exists while a changed retention is being applied."""
+"""Key of the row in `state` that exists while a changed retention is being applied."""
 
 _TOKEN: Final = b"token"
 _COUNT: Final = b"count"
@@ -108,11 +109,11 @@ _CONTEXT: Final = "raftcluster quarantine 1"
 
 ACT_KINDS: Final = ("claimed", "delivered", "failed", "discarded")
 RELEASE_ACT_KINDS: Final = ("reopened", "exported")
-"""The acts of the commands `claim-again` and `export`."""
+"""Kinds of audit entries for the commands `claim-again` and `export`."""
 UPKEEP_ACT_KINDS: Final = ("discarded-many", "evicted", "settings")
-"""The acts on many messages, and on the settings."""
+"""Kinds of audit entries for bulk operations and for settings changes."""
 _Origin = tuple[str, str, int, str]
-"""Of an act: author, node, time, and the SMTP server's answer."""
+"""Origin of an audit entry: author, node, time, and the SMTP server's answer or the reason."""
 
 
 class UnknownMessage(Rejected):
@@ -122,13 +123,13 @@ class UnknownMessage(Rejected):
 
 
 class NoSuchRecipient(Rejected):
-    """The message has no recipient of this number."""
+    """The message has no recipient with this number."""
 
     code = "quarantine-recipient"
 
 
 class AlreadyDelivered(Rejected):
-    """The message was delivered to this recipient."""
+    """The message was already delivered to this recipient."""
 
     code = "quarantine-delivered"
 
@@ -140,7 +141,7 @@ class Claimed(Rejected):
 
 
 class ClaimLost(Rejected):
-    """Another node has claimed the delivery since."""
+    """Another node has claimed the delivery in the meantime."""
 
     code = "quarantine-claim-lost"
 
@@ -152,7 +153,7 @@ class Tampered(Rejected):
 
 
 class QuarantineFull(Rejected):
-    """The quarantine is full, and nothing gives way."""
+    """The quarantine is full, and no message can be evicted."""
 
     code = "quarantine-full"
 
@@ -164,7 +165,7 @@ class DeliveryFailed(Rejected):
 
 
 KINDS: Final = {each.code: each for each in Rejected.__subclasses__() if each.__module__ == __name__}
-"""The classes above by their codes."""
+"""The error classes above, by code."""
 
 
 class Content(NamedTuple):
@@ -172,17 +173,17 @@ class Content(NamedTuple):
 
     id: bytes
     envelope: list[Value]
-    """This is the result of `Envelope.values()`."""
+    """The result of `Envelope.values()`."""
     digest: bytes
     """SHA-256 of the message."""
     size: int
-    """Bytes of the message."""
+    """Size of the message in bytes."""
     reference: str
-    """The product's own name for the place where it keeps the message."""
+    """The application's own name for the place where it stores the message."""
     reason: str
-    """The reason for the quarantine, for people."""
+    """Human-readable reason why the message is held."""
     lifetime: int
-    """Milliseconds from the capture."""
+    """How long the message is held, in milliseconds from its capture."""
     node: str
     """The name of the capturing node."""
 
@@ -191,7 +192,7 @@ class Content(NamedTuple):
         return hmac.digest(key, codec.pack([_CONTEXT, *self]), "sha256")
 
     def is_sealed(self, seal: bytes, keys: Sequence[bytes]) -> bool:
-        """Return True when `seal` was made of these fields with one of `keys`."""
+        """Return True if `seal` was computed from these fields with one of `keys`."""
         return any(hmac.compare_digest(self.seal(key), seal) for key in keys)
 
     def check(self) -> Envelope:
@@ -223,20 +224,20 @@ class Release(NamedTuple):
     number: int
     state: Literal["held", "claimed", "delivered", "failed"] = "held"
     token: int = 0
-    """The last claim's; 0 before the first."""
+    """Token of the last claim; 0 before the first."""
     node_id: str = ""
     node: str = ""
     """The claiming node's name."""
     author: str = ""
     """The operator who asked for the release."""
     since: int = 0
-    """The time at which it came into this state."""
+    """When the release entered this state."""
     until: int = 0
-    """The end of the claim."""
+    """When the claim expires."""
     claims: int = 0
     """The number of claims so far."""
     deliveries: int = 0
-    """The number of reported deliveries. More than 1: see DESIGN.md."""
+    """The number of reported deliveries. DESIGN.md explains when it can exceed 1."""
     detail: str = ""
     """The SMTP server's answer."""
     delivered_by: int = 0
@@ -244,16 +245,16 @@ class Release(NamedTuple):
 
 
 class HeldMessage(NamedTuple):
-    """A message of the quarantine. Times are cluster time in milliseconds."""
+    """A message in the quarantine. Times are cluster time in milliseconds."""
 
     content: Content
     seal: bytes
     captured: int
     expires: int
     delivered: int
-    """The number of recipients that have it."""
+    """The number of recipients to which the message was delivered."""
     bytes: int
-    """The size of the content, packed."""
+    """The size of the serialized `content`."""
 
     @property
     def envelope(self) -> Envelope:
@@ -262,10 +263,10 @@ class HeldMessage(NamedTuple):
 
 
 class QuarantineAct(NamedTuple):
-    """One step of a release, the discarding or eviction of messages, or a change of the settings.
+    """An audit trail entry ("act"): a step of a release, a discard or eviction, or a change of the settings.
 
-    A release has one act for its claim and one for its outcome. An act on many messages has the id of the newest, and
-    their number in `deliveries`. A change of the settings has no id, and has the changes as text in `address`.
+    A release has one entry for its claim and one for its outcome. An entry for many messages has the id of the newest,
+    and their number in `deliveries`. A change of the settings has no id, and has the changes as text in `address`.
     """
 
     number: int
@@ -279,17 +280,17 @@ class QuarantineAct(NamedTuple):
     """The recipient's address as captured; empty for all."""
     author: str
     node: str
-    """The name of the node that proposed it."""
+    """The name of the node that proposed the command."""
     time: int
-    """Milliseconds of cluster time."""
+    """Cluster time in milliseconds."""
     deliveries: int
     """Reported deliveries to this recipient so far; for a discarded message, the number of recipients that have it."""
     detail: str
-    """The SMTP server's answer, or the reason for the act."""
+    """The SMTP server's answer, or the reason for the action."""
 
 
 class QuarantineMachine(GatedMachine):
-    """Applies the commands of the quarantine. It is a `raftcluster.machine.StateMachine`."""
+    """The `raftcluster.machine.StateMachine` that applies the quarantine's commands."""
 
     name = NAME
     schema = 2
@@ -297,7 +298,7 @@ class QuarantineMachine(GatedMachine):
     tables = (MESSAGES, STATES, RELEASES, EXPIRIES, STATE, ACTS)
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
-        """See the module's docstring."""
+        """Apply one of the commands listed in the module's docstring."""
         match self.gate.command(NAME, command):
             case ["capture", *fields] if len(fields) == len(Content._fields) + 1:
                 content, seal = Content(*fields[:-1]), fields[-1]
@@ -346,7 +347,7 @@ class QuarantineMachine(GatedMachine):
                 raise Rejected("malformed or unknown quarantine command", subject=NAME)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Apply a changed retention to further messages, and remove expired ones."""
+        """Apply a changed retention to the next batch of messages, and remove expired messages."""
         if (after := tables.get(STATE, RETENTION)) is not None:
             _apply_retention(tables, time, after)
         rows = 0
@@ -388,7 +389,7 @@ class QuarantineMachine(GatedMachine):
 
 
 def check_key(key: bytes) -> None:
-    """Raise `Rejected` unless `key` is long enough for HMAC-SHA-256. The error does not contain it."""
+    """Raise `Rejected` unless `key` is long enough for HMAC-SHA-256. The error does not contain the key."""
     if type(key) is not bytes or len(key) < QUARANTINE_KEY_BYTES:
         least = QUARANTINE_KEY_BYTES
         raise Rejected(
@@ -403,7 +404,7 @@ def check_bytes(what: str, value: Value, length: int) -> None:
 
 
 def check_claim(milliseconds: Value) -> None:
-    """Raise `Rejected` unless a claim may last this long."""
+    """Raise `Rejected` unless `milliseconds` is a valid duration for a claim."""
     most = int(QUARANTINE_CLAIM_MAX_SECONDS * 1000)
     if type(milliseconds) is not int or not 1_000 <= milliseconds <= most:
         raise Rejected(f"a claim lasts 1000 to {most} ms, not {milliseconds!a:.40}", subject="claim")
@@ -443,10 +444,10 @@ def read_releases(tables: ReadTables, message: HeldMessage) -> list[Release]:
 
 
 def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int) -> tuple[list[HeldMessage], bytes]:
-    """Return the messages after the id `after`, and the id after which the next page begins.
+    """Return the messages after the id `after`, and the id after which the next page starts.
 
-    The page has up to `limit` messages. It has only those that fit into `most` bytes, but at least one. The returned id
-    is empty at the end.
+    The page has up to `limit` messages: as many as fit into `most` bytes, but at least one. The returned id is empty on
+    the last page.
     """
     found: list[HeldMessage] = []
     size = 0
@@ -461,12 +462,12 @@ def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int
 
 
 def read_acts(tables: ReadTables, after: int, limit: int) -> list[QuarantineAct]:
-    """Return up to `limit` acts after the number `after`, in order."""
+    """Return up to `limit` audit trail entries after the number `after`, in order."""
     return [QuarantineAct(*fields) for fields in trail.read(tables, after, limit)]
 
 
 def check_claimable(message: HeldMessage, release: Release, time: int) -> None:
-    """Raise `AlreadyDelivered`, or `Claimed` while a claim is valid."""
+    """Raise `AlreadyDelivered` if the recipient has the message, or `Claimed` if a claim is still valid."""
     ident, number = message.content.id, release.number
     if release.state == "delivered":
         raise AlreadyDelivered(
@@ -489,13 +490,13 @@ def read_usage(tables: ReadTables) -> tuple[int, int]:
 
 
 def read_evictable(tables: ReadTables, time: int) -> list[HeldMessage]:
-    """Return the oldest messages, one batch of them, without those that are being released."""
+    """Return one batch of the oldest messages, excluding those that are being released."""
     rows = tables.scan(STATES, limit=BATCH_MESSAGES)
     return [_message(tables, ident, row) for ident, row in rows if _claimed_until(tables, ident) <= time]
 
 
 def _claimed_until(tables: ReadTables, ident: bytes) -> int:
-    """Return the end of the last claim on a message that has no outcome yet, or 0 without one."""
+    """Return the latest expiry of a message's claims that have no outcome yet, or 0 if there are none."""
     releases = (Release(0, *codec.unpack(row)) for _, row in _release_rows(tables, ident))
     return max((each.until for each in releases if each.state == "claimed"), default=0)
 
@@ -532,9 +533,9 @@ def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[V
 
 
 def _lifetime(content: Content, settings: QuarantineSettings) -> int:
-    """Return the milliseconds for which a message is held.
+    """Return how long a message is held, in milliseconds.
 
-    A lifetime that a program has chosen goes before the settings.
+    A lifetime chosen by the application takes precedence over the settings.
     """
     return settings.retention * 1000 if content.lifetime == DEFAULT_RETENTION * 1000 else content.lifetime
 
@@ -543,7 +544,7 @@ def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: 
     """Return True if a message whose row has `needed` bytes can be held, after evicting others if that is allowed."""
     count, size = read_usage(tables)
     if settings.when_full == "evict" and not settings.has_room(count + 1, size + needed):
-        # A hundredth gives way at once, so that evictions do not crowd the releases out of the trail.
+        # Evict 1% at a time, so that evictions do not crowd the releases out of the audit trail.
         least = max(settings.messages // 100, count + 1 - settings.messages)
         chosen: list[bytes] = []
         freed = 0
@@ -554,7 +555,7 @@ def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: 
             chosen.append(message.content.id)
             freed += message.bytes
         _evict(tables, time, chosen, node, "the cluster's limit")
-        # Far above a limit that was lowered, it is enough that the quarantine does not grow.
+        # If the quarantine is far above a lowered limit, it is enough that it does not grow.
         return bool(chosen) and (freed >= needed or size - freed + needed <= settings.envelope_bytes)
     return settings.has_room(count + 1, size + needed)
 
@@ -567,9 +568,9 @@ def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit:
 
 
 def _evict_for_host(tables: Tables, time: int, idents: Sequence[Value], node: str) -> list[Value]:
-    """Evict those of the messages that nobody is releasing. Return them, and those that were gone already."""
+    """Evict those of the messages that nobody is releasing. Return their ids, and the ids that were already gone."""
     free, claimed = _split_by_claims(tables, time, idents)
-    if read_settings(tables).when_full != "evict":  # The setting has changed since the host has read it.
+    if read_settings(tables).when_full != "evict":  # The setting changed after the host read it.
         return []
     _evict(tables, time, free, node, "the host's size limit")
     return [ident for ident in idents if ident not in claimed]
@@ -589,7 +590,7 @@ def _discard_many(tables: Tables, idents: Sequence[Value], origin: _Origin) -> l
 
 
 def _split_by_claims(tables: ReadTables, time: int, idents: Sequence[Value]) -> tuple[list[bytes], list[bytes]]:
-    """Return those of the messages that can be removed, and those under a claim. Unknown ones are in neither list."""
+    """Split `idents` into removable messages and claimed messages. Unknown ids are in neither list."""
     if len(idents) > BATCH_MESSAGES:
         raise Rejected(f"one command takes {BATCH_MESSAGES} messages, not {len(idents)}", subject="ids")
     for ident in idents:
@@ -616,7 +617,7 @@ def _configure(tables: Tables, changes: Value, origin: _Origin) -> None:
 
 
 def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
-    """Give the next messages after this id the expiry that the settings ask for. What has expired stays so."""
+    """Apply the current retention to the next batch of messages after the id `after`. Expired ones stay expired."""
     settings = read_settings(tables)
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=BATCH_MESSAGES)
     for ident, row in rows:
@@ -633,7 +634,7 @@ def _apply_retention(tables: Tables, time: int, after: bytes) -> None:
 
 
 def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:
-    """Make `claim`, which has no token yet."""
+    """Grant `claim` and assign its token. Return [token, until]."""
     ident, number, until = message.content.id, claim.number, claim.until
     release = read_release(tables, message, number)
     check_claimable(message, release, claim.since)
@@ -649,7 +650,7 @@ def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:
 
 
 def _reopen(tables: Tables, message: HeldMessage, claim: Release, last_token: int) -> None:
-    """Let `claim` take a recipient that has the message, unless somebody has claimed it after `last_token`."""
+    """Make a delivered recipient claimable again, unless it was claimed after `last_token`."""
     release = read_release(tables, message, claim.number)
     if release.state == "delivered" and release.token == last_token:
         origin = (claim.author, claim.node, claim.since, "")
@@ -701,7 +702,7 @@ def _discard(tables: Tables, time: int, ident: Value, author: str, node: str) ->
 
 
 def _remove(tables: Tables, ident: bytes) -> int:
-    """Remove a message; the number of its rows."""
+    """Remove a message, and return the number of rows deleted."""
     row = tables.get(STATES, ident)
     assert row is not None, "a message lives as long as its expiry"
     _, expires, _, size = codec.unpack(row)
@@ -729,9 +730,9 @@ def _message(tables: ReadTables, ident: bytes, state: bytes) -> HeldMessage:
 
 
 def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origin: _Origin) -> None:
-    """Write a release, and the act that led to it.
+    """Write a release, and the audit trail entry for the action that led to it.
 
-    The act may have another origin than the release, which may be under a later claim by now.
+    The action may have a different origin than the release, which may be under a later claim by now.
     """
     ident, number = message.content.id, release.number
     tables.put(RELEASES, ident + _RECIPIENT.pack(number), codec.pack(list(release[1:])))

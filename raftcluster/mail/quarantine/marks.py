@@ -1,10 +1,10 @@
-"""The marks by which filters call a message spam, and their renaming when the message is released.
+"""Spam marks, the header fields by which filters flag a message, and their renaming on release.
 
-Sieve rules and mail clients file a marked message in Junk. So `X-Spam: Yes` is released as `X-Released-Spam: Yes`,
-which no such rule matches, and which still tells what the filter thought. No other byte of the message changes.
+Sieve rules and mail clients file a marked message in Junk. `X-Spam: Yes` is therefore released as `X-Released-Spam:
+Yes`, which no such rule matches, but which still shows the filter's verdict. No other byte of the message changes.
 
-A field that a DKIM or ARC signature covers keeps its name, because the signature would break. A signature that lists a
-name several times covers this many fields of that name, counted from the end of the header (RFC 6376, 5.4.2).
+A field that a DKIM or ARC signature covers keeps its name, because renaming it would break the signature. A signature
+that lists a name n times covers the last n fields of that name in the header (RFC 6376, 5.4.2).
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -31,12 +31,12 @@ _MARKS: Final = {
     b"x-spamd-result": _ANY_VALUE,
     b"x-rspamd-score": _ANY_VALUE,
 }
-"""The names of the fields, each with the beginning of the values that are marks.
+"""Field names, each with a pattern for the start of the values that count as marks.
 
-A score is always a mark, since each site's rules have a threshold of their own.
+A score is always a mark, since each site's rules have their own threshold.
 """
 _INSERTED: Final = b"Released-"
-"""This is inserted after the `X-` of a mark's name."""
+"""The text inserted after the `X-` of a mark's name."""
 
 _FIELD: Final = re.compile(rb"^(%b)[ \t]*:" % b"|".join(_MARKS), re.IGNORECASE | re.MULTILINE)
 _SIGNATURE: Final = re.compile(
@@ -63,7 +63,7 @@ def with_marks_renamed(message: bytes) -> bytes:
 
 
 def header_of(message: bytes) -> bytes:
-    """Return what stands before the first empty line, without making a copy of the body."""
+    """Return everything before the first empty line, without copying the body."""
     if message.startswith(b"\r\n"):
         return b""
     end = message.find(b"\r\n\r\n")
@@ -71,7 +71,7 @@ def header_of(message: bytes) -> bytes:
 
 
 def _signed_fields(header: bytes) -> Counter[bytes]:
-    """Return, for each name of a mark, how many fields of that name some signature covers."""
+    """Return, for each mark name, how many fields of that name are covered by some signature."""
     most = Counter[bytes]()
     for signature in _SIGNATURE.finditer(header):
         if listed := _SIGNED_NAMES.search(signature[1]):

@@ -1,4 +1,4 @@
-"""Proposes commands to the quarantine's state machine, and fits texts into them."""
+"""Helpers for proposing commands to the quarantine's state machine, and for truncating their text fields."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftcluster.mail.quarantine.machine import (
 def propose(
     host: Host, command: Sequence[Value], *, id: bytes | None = None, deadline: float = core_limits.CALL_SECONDS
 ) -> Value:
-    """Propose a command and return its result. A rejection is raised as its class in `machine`."""
+    """Propose a command and return its result. A rejection is raised as the matching error class from `machine`."""
     try:
         return host.propose(NAME, [*command], id=id, deadline=deadline)
     except Rejected as error:
@@ -27,5 +27,5 @@ def propose(
 
 
 def cut(text: str) -> str:
-    """Return the text as far as it fits a `reason` or a `detail`."""
+    """Truncate `text` to the size limit of a `reason` or a `detail`."""
     return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")

@@ -1,12 +1,13 @@
 """The LMTP server (RFC 2033) to which Postfix routes marked mail.
 
-It has a thread of its own, and waits for disks on other threads.
+It runs on its own thread, and hands the storing of messages to other threads.
 
-It announces DSN, SMTPUTF8 and 8BITMIME: otherwise Postfix sends notices and bounces to senders, who are often forged.
-For the same reason only what can never be held gets 5xx. aiosmtpd refuses the parameters of DSN and rewrites addresses,
-so MAIL and RCPT are ours. So is DATA, for which aiosmtpd keeps an object for each line.
+It announces DSN, SMTPUTF8 and 8BITMIME, because Postfix would otherwise send notices and bounces to senders, who are
+often forged. For the same reason, only mail that can never be held gets a 5xx reply. aiosmtpd rejects the DSN
+parameters and rewrites addresses, so we implement MAIL and RCPT ourselves. We also implement DATA, for which aiosmtpd
+would keep an object per line.
 
-It announces PIPELINING because LMTP requires that, and amavis insists on it.
+It announces PIPELINING because LMTP requires it, and amavis insists on it.
 """
 
 from __future__ import annotations
@@ -43,25 +44,25 @@ from raftcluster.transport.ports import Address
 log = logging.getLogger("raftcluster.quarantine")
 
 Hold = Callable[[Envelope, bytearray], str]
-"""Holds a message and returns its id. The message is valid only during the call."""
+"""Callback that holds a message and returns its id. The message buffer is valid only during the call."""
 _ARGUMENT: Final = re.compile(r'(FROM|TO): ?<((?:"(?:[^"\\]|\\.)*"|[^">])*)>((?: .*)?)', re.IGNORECASE)
 _HOLDING_THREADS: Final = 8
-"""This many messages that have arrived are stored at once."""
+"""Maximum number of received messages that are stored concurrently."""
 LMTP_CONNECTIONS: Final = 128
-"""The receiver keeps this many connections. By default, Postfix opens up to 20."""
+"""Maximum number of open LMTP connections. By default, Postfix opens up to 20."""
 _BUSY: Final = "too many messages are arriving at once"
 _LINE_BYTES: Final = 4 * core_limits.KIB
-"""Of a command: it holds the longest address with all parameters."""
+"""Maximum length of a command: enough for the longest address with all parameters."""
 
 
 class LmtpReceiver:
-    """The LMTP server, which listens from its creation on, and answers from `start` on.
+    """The LMTP server. It listens as soon as it is created, and answers once `start` is called.
 
-    Its creation raises `Rejected`, `AddressInUse` or `MissingPrivilege` if it cannot listen at the address.
+    The constructor raises `Rejected`, `AddressInUse` or `MissingPrivilege` if it cannot listen on the address.
     """
 
     def __init__(self, address: Address, hold: Hold, probe: Callable[[], None], folder: Path) -> None:
-        """Large messages wait on the disk of `folder` until it is their turn to be held.
+        """Listen on `address`. Large messages are spooled to `folder` until it is their turn to be held.
 
         `probe` raises an error if `hold` would. It is called after a failure, until mail can be held again.
         """
@@ -81,13 +82,13 @@ class LmtpReceiver:
         self._stop = asyncio.Event()
 
     def start(self) -> None:
-        """Begin to accept messages."""
+        """Start accepting messages."""
         self._thread.start()
 
     def close(self) -> None:
-        """Close all connections, and wait for the captures that have begun.
+        """Close all connections, and wait for the captures in progress.
 
-        A second call does nothing. Any thread may call this.
+        Idempotent and thread-safe.
         """
         with self._closing:
             if not self._loop.is_closed():
@@ -120,7 +121,7 @@ class LmtpReceiver:
         loop_watch.cancel()
         server.close()
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-            await asyncio.sleep(0)  # A connection's task closes it when cancelled, but only once it has begun.
+            await asyncio.sleep(0)  # Canceling a connection's task closes it, but only once the task has started.
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -128,10 +129,10 @@ class LmtpReceiver:
 
 
 class _Connection(LMTP):
-    """One connection of Postfix. aiosmtpd's `envelope` only tracks the order of commands."""
+    """One connection from Postfix. aiosmtpd's `envelope` is only used to track the order of commands."""
 
     line_length_limit = 2 * _LINE_BYTES
-    """This limits commands and what is read ahead. The lines of a message may have any length."""
+    """Limit for commands and for read-ahead. The lines of a message may have any length."""
 
     def __init__(
         self,
@@ -143,7 +144,7 @@ class _Connection(LMTP):
         loop: asyncio.AbstractEventLoop,
         connections: dict[_Connection, None],
     ) -> None:
-        """`connections` holds all open ones, beginning with the one whose last transaction began longest ago."""
+        """`connections` holds all open connections, ordered by the start of their last transaction, oldest first."""
         super().__init__(
             _Handler(deferrals, job),
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
@@ -165,7 +166,7 @@ class _Connection(LMTP):
         """True while a message is being read or stored."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Make room if there are too many, so that idle clients neither use up descriptors nor lock Postfix out."""
+        """Evict a connection if there are too many, so idle clients cannot exhaust descriptors or lock Postfix out."""
         super().connection_made(transport)
         self._connections[self] = None
         if len(self._connections) > LMTP_CONNECTIONS:
@@ -193,7 +194,7 @@ class _Connection(LMTP):
         await self.push(self._answer(self._rcpt, "TO", arg, "5.1.3"))
 
     async def smtp_VRFY(self, arg: str | None) -> None:  # noqa: N802
-        """Answer without a look at the address. aiosmtpd's parser raises errors that would count as the node's own."""
+        """Answer without parsing the address. aiosmtpd's parser raises errors that would count as the node's own."""
         await self.push("252 2.0.0 the address is not verified")
 
     async def smtp_DATA(self, arg: str | None) -> None:  # noqa: N802
@@ -218,10 +219,10 @@ class _Connection(LMTP):
             await self.push("\r\n".join([reply] * len(self.held.recipients)))  # LMTP answers for each recipient.
 
     async def _read(self, message: IncomingMessage) -> None:
-        """Read up to the line with the dot. aiosmtpd cancels this task if the connection ends before."""
+        """Read up to the terminating dot. aiosmtpd cancels this task if the connection closes first."""
         decoder = DataDecoder()
         while decoder.rest is None:
-            # Taking all that the reader has leaves it empty, so that what is put back below stays in order.
+            # Drain the reader completely, so that the bytes fed back below stay in order.
             block = await self._reader.read(sys.maxsize)
             if not block:
                 raise ConnectionResetError("the connection has ended within a message")
@@ -229,7 +230,7 @@ class _Connection(LMTP):
         self._reader.feed_data(decoder.rest)
 
     async def _store(self, message: IncomingMessage) -> str:
-        """Hold a message that was read to its end, and return the reply to it."""
+        """Hold a completely received message, and return the LMTP reply."""
         if message.is_too_large:
             text = f"the message has {message.size} bytes, and the quarantine takes {limits.QUARANTINE_MESSAGE_BYTES}"
             return _refusal("552 5.3.4", text)
@@ -283,7 +284,7 @@ class _Connection(LMTP):
 
 
 class _Handler:
-    """Has the hooks that aiosmtpd calls."""
+    """The hooks that aiosmtpd calls."""
 
     def __init__(self, deferrals: QuietLog, job: Job) -> None:
         self._job = job
@@ -298,14 +299,14 @@ class _Handler:
     async def handle_exception(self, error: Exception) -> str:
         if not isinstance(error, RaftclusterError):
             log.error("a message was not held", exc_info=error)
-        # A client may hang up at any time, and a full quarantine has an alarm of its own.
+        # A client may hang up at any time, and a full quarantine has its own alarm.
         if not isinstance(error, ConnectionError | QuarantineFull):
             self._job.note_failure(error)
         return _deferral(self._deferrals, "451 4.3.0", str(error), cause=getattr(error, "code", ""))
 
 
 def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> str:
-    """Return a parameter of DSN. The result is empty if it is malformed, which is no reason to bounce a message."""
+    """Return a DSN parameter, or "" if it is malformed, since that is no reason to bounce a message."""
     with suppress(Rejected):
         check(**{name: (value := given.get(name.upper(), ""))})
         return value
@@ -313,13 +314,13 @@ def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> st
 
 
 def _refusal(code: str, text: str) -> str:
-    """Log why a message is refused for good, and return a reply that does not say it, because a bounce quotes that."""
+    """Log why a message is permanently rejected, and return a generic reply, because a bounce would quote it."""
     log.warning("%s", _not_held(code, text))
     return f"{code} {'message too large' if code.startswith('552') else 'invalid address'}"
 
 
 def _deferral(deferrals: QuietLog, code: str, text: str, cause: str = "") -> str:
-    """Do as `_refusal` does for a message that Postfix will offer again, but log each cause only once a minute."""
+    """Like `_refusal`, but for a message that Postfix will retry. Logs each cause only once a minute."""
     deferrals.warning(_not_held(code, text), kind=f"{code} {cause}")
     return f"{code} temporary failure, try again later"
 

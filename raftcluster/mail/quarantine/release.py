@@ -1,6 +1,6 @@
-"""The protocol of a release: claim the recipient for a limited time, deliver the message, and commit the outcome.
+"""The release protocol: claim the recipient for a limited time, deliver the message, and commit the outcome.
 
-DESIGN.md says how often a message can arrive, and why it cannot go to another address.
+DESIGN.md explains how often a message can arrive, and why it cannot go to another address.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.alone import AloneReleases
 
 QUARANTINE_READ_SECONDS: Final = 60.0
-"""A release may take this long to read the message before it claims it. The command line gives up after 120 s."""
+"""Time limit for reading a message before it is claimed for release. The command line gives up after 120 s."""
 QUORUM_SECONDS: Final = 3.0
-"""`release_alone` waits this long for a quorum, which outlasts an election."""
+"""How long `release_alone` waits for a quorum. Long enough to outlast an election."""
 RETRY_SECONDS: Final = 0.2
-"""A release pauses this long before it proposes its outcome again."""
+"""Delay before a release proposes its outcome again."""
 
 log = logging.getLogger("raftcluster.quarantine")
 
@@ -59,7 +59,7 @@ _DeliveryOf = Callable[[HeldMessage], Deliver]
 
 
 class Releaser:
-    """Carries out the releases of one node, each on the thread of its caller."""
+    """Performs the releases of one node, each on its caller's thread."""
 
     def __init__(
         self,
@@ -140,9 +140,9 @@ class Releaser:
             ) from error
 
     def _finish(self, outcome: Sequence[Value], end: float) -> bool:
-        """Propose the outcome until the claim ends. Returns False if another node has delivered too.
+        """Propose the outcome, retrying until the claim expires. Return False if another node also delivered.
 
-        Raises `OutcomeUnknown` if the message was delivered, but that could not be committed.
+        Raises `OutcomeUnknown` if the message was delivered, but the outcome could not be committed.
         """
         ident = os.urandom(ID_BYTES)
         while True:
@@ -163,7 +163,7 @@ class Releaser:
                 return True
 
     def release_alone(self, id: str, number: int, author: str, again: bool) -> RecipientState:
-        """Deliver a message with or without a quorum, as `Quarantine.release_alone` describes it."""
+        """Deliver a message with or without a quorum. See `Quarantine.release_alone`."""
         self._attachment.check_can_deliver()
         if self._alone is None:
             raise self._attachment.missing()
@@ -216,21 +216,21 @@ class Releaser:
         )
 
     def close(self) -> None:
-        """Stop repeating the proposals of outcomes."""
+        """Stop retrying the proposals of outcomes."""
         self._closed.set()
 
 
 def with_alone_advice(error: Unavailable, id: str, number: str) -> Unavailable:
-    """Return the error of a release that has found no quorum, with the way to do without one."""
+    """Return a copy of a no-quorum `error` whose remedy explains how to release without a quorum."""
     command = f"raftcluster quarantine release {id} {number} --alone"
     advice = f"if that cannot wait, an administrator can release it at this host with: {command}"
     return Unavailable(error.message, subject=error.subject, remedy="; ".join(filter(None, [error.remedy, advice])))
 
 
 def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
-    """Raise unless the recipient certainly lacks the message, as far as this node's tables tell.
+    """Raise unless the recipient definitely lacks the message, according to this node's tables.
 
-    A claim counts even after its end, because the quorum may have been lost between the delivery and its report.
+    Even an expired claim counts, because the quorum may have been lost between the delivery and its report.
     """
     if release.state == "claimed":
         raise Claimed(
@@ -242,5 +242,5 @@ def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
 
 
 def _boot_seconds() -> float:
-    """Read CLOCK_BOOTTIME, which cannot be set, and runs on while the machine is suspended."""
+    """Read CLOCK_BOOTTIME, which cannot be set, and keeps running while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -1,4 +1,4 @@
-"""The quarantine in another process: its calls for workers and administrators."""
+"""Access to the quarantine from another process: the calls for workers and administrators."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from raftcluster.mail.results import (
 
 CALLS: Final = CallTable(KINDS)
 _BLOCK_BYTES: Final = 64 * KIB
-"""An exported message travels in blocks of this size, since it may be larger than a frame."""
+"""Block size for sending an exported message, which may be larger than a frame."""
 
 
 def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
@@ -50,10 +50,10 @@ def _copies(extension: Any, *, id: str) -> Value:
 
 
 class RemoteQuarantine(ApiPart):
-    """`Node.quarantine` in another process. The node seals the envelopes, and keeps the key for that."""
+    """`Node.quarantine` in another process. The node holds the key and seals the envelopes."""
 
     def _to_capture(self, arguments: dict[str, Any]) -> dict[str, Value]:
-        """The id is chosen here, so that a repeated call stores the envelope once."""
+        """Prepare the arguments of `capture`. The id is chosen here, so that a retry stores the envelope only once."""
         arguments = {**arguments, "envelope": arguments["envelope"].values()}
         preparation = Preparation(self._client, arguments.get("deadline"))
         if arguments.get("id") is None:
@@ -116,8 +116,8 @@ class RemoteQuarantine(ApiPart):
 
     @CALLS.declared("quarantine.census", _census)
     def census(self, after: str = "") -> CensusPageDict:
-        """Have all hosts read their files of the next messages after this id, and return the counts of a page."""
+        """Ask all hosts to read their files for the page of messages after the id `after`, and return the counts."""
 
     @CALLS.declared("quarantine.copies", _copies, right="change")
     def copies(self, id: str) -> dict[str, str] | None:
-        """Return what each host has of a message, by the host's name. This is None if an embedding program keeps it."""
+        """Return the state of each host's copy of a message, by host name, or None if an application stores it."""

@@ -1,4 +1,4 @@
-"""What the calls of `node.quarantine` return, and how that is made from the cluster's records."""
+"""Return types of the `node.quarantine` calls, and the functions that build them from the cluster's records."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ class MessageSummary(NamedTuple):
     node: str
     sender: bytes
     first: bytes
-    """The first recipient's address; in a search, of the first one that was found."""
+    """The first recipient's address. In a search, that of the first matching recipient."""
     recipients: int
     delivered: int
-    """The number of recipients that have it."""
+    """The number of recipients to which the message was delivered."""
     size: int
     reason: str
 
@@ -34,11 +34,11 @@ class Listing(NamedTuple):
 
     messages: list[MessageSummary]
     next: str
-    """The id after which the next page begins; empty at the end."""
+    """The id after which the next page starts. Empty on the last page."""
 
 
 class RecipientState(NamedTuple):
-    """A recipient as captured, and the release to it: see `Release`."""
+    """A recipient as captured, and the state of the release to it. See `Release` for the fields."""
 
     number: int
     address: bytes
@@ -70,7 +70,7 @@ class Details(NamedTuple):
     reference: str
     reason: str
     intact: bool | None
-    """True when the seal fits; None where no key is attached."""
+    """Whether the seal is valid, or None if no key is attached."""
     recipients: list[RecipientState]
 
 
@@ -80,11 +80,11 @@ class Discarded(NamedTuple):
     messages: int
     """The number of messages that were discarded."""
     claimed: list[str]
-    """The ids of the messages that stay, because they are being released."""
+    """The ids of the messages that were kept because they are being released."""
 
 
 def summarize(message: HeldMessage, sender: str, recipient: str, address: str) -> MessageSummary | None:
-    """Return a message as a list shows it, or None if its addresses do not contain the given texts."""
+    """Return a message's summary for the list, or None if its addresses do not contain the given strings."""
     content = message.content
     envelope = message.envelope
     recipients = envelope.recipients

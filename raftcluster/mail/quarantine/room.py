@@ -1,7 +1,8 @@
-"""Room in the quarantine: the alarm before a limit, its remedy, and eviction at a host's size limit.
+"""Quarantine capacity: the alarm as a limit approaches, its remedy, and eviction at a host's size limit.
 
-The state machine evicts by itself at the cluster's limits. Only a host knows how full its store is, so it names the
-messages that are to give way. They go on all hosts, so a host evicts nothing while it knows that another has more room.
+The state machine evicts automatically at the cluster's limits. Only a host knows how full its store is, so the host
+names the messages to evict. Eviction removes them from all hosts, so a host evicts nothing while it knows that another
+host has a higher limit.
 """
 
 from __future__ import annotations
@@ -24,20 +25,20 @@ from raftcluster.mail.quarantine.settings import (
 from raftcluster.mail.quarantine.store import SIZE_REMEDY, MessageStore
 
 QUARANTINE_ALARM_SHARE: Final = 0.9
-"""An alarm is raised when the messages take this share of a limit, so that it comes before mail has to wait."""
+"""Share of a limit at which an alarm is raised, so that the alarm comes before mail has to wait."""
 EVICTION_BEGINS: Final = 0.95
-"""A host evicts when its store is this full. The rest is for the copies of mail that other hosts take."""
+"""High-water mark of the store, at which a host starts evicting. The rest is for copies of other hosts' mail."""
 EVICTION_ENDS: Final = 0.94
-"""It evicts until the store is this full, so that one act of the audit trail covers many messages."""
+"""Low-water mark at which eviction stops. The gap lets one audit trail entry cover many messages."""
 EVICTION_SECONDS: Final = 1.0
-"""At this interval a host looks at how full its store is."""
+"""Interval at which a host checks how full its store is."""
 RETENTION_REST_SECONDS: Final = 0.02
-"""A host rests this long between two steps of a changed retention, so that checks of mail go first."""
+"""Pause between the steps of applying a changed retention, so that mail checks take priority."""
 _LACKS_OLDEST: Final = "this host lacks the oldest messages: discard those, or raise --quarantine-size"
 
 
 def cluster_alarm(tables: ReadTables, now: int) -> str:
-    """Return the alarm about the cluster's limits, which is empty while there is room or the oldest give way."""
+    """Return the alarm about the cluster's limits, or "" if there is enough capacity or eviction is enabled."""
     settings = read_settings(tables)
     messages, size = read_usage(tables)
     if settings.when_full == "evict":
@@ -52,31 +53,31 @@ def cluster_alarm(tables: ReadTables, now: int) -> str:
 
 
 class StoreRoom(Background):
-    """Watches the size of this host's store. With `when_full=evict`, it has the oldest messages give way.
+    """Monitors the size of this host's store. With `when_full=evict`, it evicts the oldest messages.
 
-    It also sees to it that a changed retention reaches all messages. Any thread but the tick thread may call the
-    methods.
+    It also ensures that a changed retention is applied to all messages. May be used from any thread except the tick
+    thread.
     """
 
     def __init__(
         self, host: Host, store: MessageStore, limits_of_others: Callable[[], Mapping[str, int]] = dict
     ) -> None:
-        """`limits_of_others` returns the size limits of the other hosts, by their names."""
+        """`limits_of_others` returns the size limits of the other hosts, by host name."""
         super().__init__("room", first_pause=EVICTION_SECONDS, postpone_seconds=EVICTION_SECONDS)
         self._host = host
         self._store = store
         self._evicting = threading.Lock()
         self._limits_of_others = limits_of_others
+        # Why the last eviction could not free space on this host, and what to do about it.
         self._obstacle = ""
-        """This says why the last eviction could not give this host room, and what to do."""
+        # Why the store refused the last new message.
         self._refusal = ""
-        """The reason why the store has refused the last new message."""
         self._refused_at_size = 0
         self._refused_bytes = 0
 
     @contextmanager
     def reserved(self, needed: int, deadline: float) -> Iterator[None]:
-        """Make room, if need be, for a new message that the block puts into the store, and note its refusal."""
+        """Make room, if necessary, for a message that the `with` block stores. If it is refused, record why."""
         if self._store.size + needed > self._store.limit:
             self.make_room(needed, deadline)
         try:
@@ -91,13 +92,13 @@ class StoreRoom(Background):
         self._refusal = ""
 
     def refusal(self) -> str:
-        """Return the alarm about refused mail. It is empty again once the store has room for that, or has shrunk."""
+        """Return the alarm about refused mail. It clears once the store has room for that mail, or has shrunk."""
         if self._store.size < self._refused_at_size:
             self._refusal = ""
         return self._refusal
 
     def alarm(self) -> str:
-        """Return the alarm about the store's size, which is empty while there is room or the oldest give way."""
+        """Return the alarm about the store's size, or "" if there is enough space or eviction is working."""
         store = self._store
         if store.size < QUARANTINE_ALARM_SHARE * store.limit:
             return ""
@@ -107,7 +108,7 @@ class StoreRoom(Background):
         return f"{usage}, and {self._obstacle}" if self._obstacle else ""
 
     def make_room(self, needed: int, deadline: float) -> None:
-        """Evict the oldest messages, if the settings say so, until `needed` more bytes fit well into the store.
+        """Evict the oldest messages, if the settings allow it, until `needed` more bytes fit with some headroom.
 
         Nothing is evicted for a message that could never fit. Raises `Unavailable` and `OutcomeUnknown`.
         """
@@ -127,10 +128,11 @@ class StoreRoom(Background):
                     return
 
     def _evict(self, excess: float, deadline: float) -> bool:
-        """Evict one batch of the oldest messages, for `excess` bytes at most. Return False if none could go."""
+        """Evict at most one batch of the oldest messages to free `excess` bytes. Return False if none was evicted."""
         oldest = self._host.query(NAME, read_evictable, consistency="linearizable", deadline=deadline)
         chosen = self._choose(oldest, excess)
-        # A host that is too small for the cluster's mail lacks the oldest messages. It must not take them from all.
+        # A host that is too small for the cluster's mail lacks the oldest messages. It must not evict them from all
+        # hosts.
         self._obstacle = _LACKS_OLDEST if oldest and not chosen else ""
         if not chosen:
             return False
@@ -157,9 +159,9 @@ class StoreRoom(Background):
         return self._host.query(NAME, lambda tables, now: read_settings(tables)).when_full == "evict"
 
     def apply_retention(self) -> None:
-        """Make entries of the log until a changed retention has reached all messages. An idle cluster makes none."""
+        """Append log entries until a changed retention is applied to all messages. An idle cluster appends none."""
         while self._host.query(NAME, lambda tables, now: tables.get(STATE, RETENTION)) is not None:
-            self._host.propose(NAME, ["evict", [], self._host.name])  # It does nothing, but a tick follows it.
+            self._host.propose(NAME, ["evict", [], self._host.name])  # A no-op, but it triggers a tick.
             if self._closed.wait(RETENTION_REST_SECONDS):
                 return
 

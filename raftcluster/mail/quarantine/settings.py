@@ -1,6 +1,6 @@
-"""The quarantine's settings, which hold for the whole cluster.
+"""The quarantine's cluster-wide settings.
 
-They are the row "settings" of the table `state`, which has those that were set. Without it, the defaults hold.
+The row "settings" of the table `state` contains those that were set explicitly. For the others, the defaults apply.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -20,29 +20,29 @@ from raftcluster.mail.quarantine import limits
 SETTINGS: Final = b"settings"
 DAY_SECONDS: Final = 86_400
 DEFAULT_RETENTION: Final = 30 * DAY_SECONDS
-"""By default, a message is held for this many seconds."""
+"""Default time for which a message is held, in seconds."""
 SHORTEST_RETENTION: Final = 3_600
-"""A shorter retention is refused, because `retention=14` would mean seconds, and remove all held mail."""
+"""Minimum retention. It guards against `retention=14`, which would mean seconds and remove all held mail."""
 LONGEST_RETENTION: Final = 365 * DAY_SECONDS
 MOST_MESSAGES: Final = 1_000_000
-"""The setting `messages` may be this high."""
+"""Maximum value of the `messages` setting."""
 EVICT_REMEDY: Final = "`raftcluster quarantine settings when_full=evict` lets the oldest messages give way"
-"""This remedy works at every limit."""
+"""A remedy that works for every limit."""
 
 
 class QuarantineSettings(NamedTuple):
     """The settings of the quarantine, which are the same on all nodes."""
 
     retention: int
-    """The seconds for which a message is held, counted from its capture."""
+    """How long a message is held, in seconds from its capture."""
     messages: int
-    """The most messages that the cluster holds."""
+    """The maximum number of messages that the cluster holds."""
     when_full: Literal["wait", "evict"]
-    """At a limit, either new mail waits in the mail server's queue, or the oldest messages are evicted."""
+    """What happens at a limit: new mail waits in the mail server's queue, or the oldest messages are evicted."""
 
     @property
     def envelope_bytes(self) -> int:
-        """The most bytes that the envelopes of all messages may take together. It grows with the limit of messages."""
+        """The maximum total size of all envelopes, in bytes. It grows with the `messages` limit."""
         return max(limits.QUARANTINE_BYTES, limits.QUARANTINE_BYTES * self.messages // limits.QUARANTINE_MESSAGES)
 
     def has_room(self, messages: int, envelope_bytes: int) -> bool:
@@ -51,12 +51,12 @@ class QuarantineSettings(NamedTuple):
 
 
 def default_settings() -> QuarantineSettings:
-    """Return the settings of a cluster in which none was made."""
+    """Return the default settings."""
     return QuarantineSettings(DEFAULT_RETENTION, limits.QUARANTINE_MESSAGES, "wait")
 
 
 def read_settings(tables: ReadTables) -> QuarantineSettings:
-    """Return the present settings."""
+    """Return the current settings."""
     return default_settings()._replace(**codec.unpack(tables.get(STATE, SETTINGS) or codec.pack({})))
 
 
@@ -92,12 +92,12 @@ def check_changes(changes: Value) -> None:
 
 
 def describe_changes(changes: Mapping[str, Value]) -> str:
-    """Return valid changes as the command line takes them, such as `retention=14d when_full=evict`."""
+    """Format valid changes in command-line syntax, such as `retention=14d when_full=evict`."""
     return " ".join(f"{name}={_describe_value(name, changes[name])}" for name in sorted(changes))
 
 
 def _describe_value(name: str, value: Value) -> str:
-    """Return the value of a setting as the command line takes it."""
+    """Format the value of a setting in command-line syntax."""
     if value is None:
         return "null"
     if name == "retention":
@@ -108,7 +108,7 @@ def _describe_value(name: str, value: Value) -> str:
 
 
 def cluster_remedy(settings: QuarantineSettings) -> str:
-    """Return the remedy for the cluster's limits. It begins with a command that makes room."""
+    """Return the remedy for reaching the cluster's limits. It starts with a command that frees capacity."""
     if settings.messages < MOST_MESSAGES:
         return f"`raftcluster quarantine settings messages={MOST_MESSAGES}` makes room and removes nothing"
     return f"{EVICT_REMEDY}; or else discard messages, or shorten the retention"

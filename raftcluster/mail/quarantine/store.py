@@ -21,32 +21,32 @@ from raftcluster.mail.quarantine.settings import EVICT_REMEDY
 from raftcluster.storage.directory import open_file, refusals, replace_file, sync_directory
 
 QUARANTINE_RESERVE_BYTES: Final = 256 * MIB
-"""This much of the disk stays free, because spam must not stop the Raft log."""
+"""Disk space that is kept free, because spam must not stop the Raft log."""
 SIZE_REMEDY: Final = f"{EVICT_REMEDY}; or else discard messages, or raise --quarantine-size"
 
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 _PROBE: Final = ".probe.new"
-"""Named like an unfinished file, so that the next start deletes it after a crash."""
+"""Name of the probe file. It looks like an unfinished file, so that the next start deletes it after a crash."""
 _NAMES_AT_ONCE: Final = 5_000
-"""This many names of the folder are read in one step."""
+"""Number of directory entries read in one step."""
 
 
 class MessageStore:
-    """A folder of messages with a size limit.
+    """A folder of messages with a size limit. Thread-safe.
 
-    A large folder takes seconds to read, for which the node's start must not wait. So it is read in steps, and a method
-    that needs all names reads the rest first. Any thread may call the methods.
+    Listing a large folder takes seconds, which must not delay the node's startup. The folder is therefore listed
+    incrementally, and a method that needs all names finishes the listing first.
     """
 
     def __init__(self, folder: Path, limit: int) -> None:
-        """Create the folder, or begin to read its names. Raises the errors of the storage."""
+        """Create the folder if necessary, and start listing it. Raises storage errors."""
         self.folder = folder
         self.limit = limit
+        # Held while a file changes.
         self._writing = threading.Lock()
-        """This is held while a file changes."""
+        # Guards `_files`. A separate lock, so that readers never wait for a disk write.
         self._files_lock = threading.Lock()
-        """This is held while `_files` is used, so that no reader waits for a write to the disk."""
         self._files = FileSizes()
         self._unread: Iterator[os.DirEntry[str]] | None = None
         self._is_read = False
@@ -57,11 +57,11 @@ class MessageStore:
 
     @property
     def size(self) -> int:
-        """The bytes of all messages, as far as the folder is read. This never waits."""
+        """Total size in bytes of the messages listed so far. Never blocks."""
         return self._files.total
 
     def read_more(self) -> bool:
-        """Read the next names of the folder, and return True if more are left. Raises the errors of the storage."""
+        """List the next part of the folder, and return True if more is left. Raises storage errors."""
         if self._is_read:
             return False
         with self._files_lock, refusals(self.folder):
@@ -73,13 +73,13 @@ class MessageStore:
         return self.has_noted(ident) and exists(self.folder / ident)
 
     def has_noted(self, ident: str) -> bool:
-        """Say whether a message is stored, without asking the disk. A file that was deleted by hand may still count."""
+        """Return whether the in-memory index has a message. A file that was deleted by hand may still count."""
         self._read_all()
         with self._files_lock:
             return self._files.get(ident) is not None
 
     def ids(self) -> list[str]:
-        """Return the ids of all messages, oldest first. A million take more than 100 MB."""
+        """Return the ids of all messages, oldest first. A million ids take more than 100 MB."""
         self._read_all()
         with self._files_lock:
             return sorted(ident for group in range(GROUPS) for ident in self._files.ids(group))
@@ -91,17 +91,17 @@ class MessageStore:
             return self._files.find(fingerprint)
 
     def checksums(self) -> bytes:
-        """Return the checksums by which another member finds out in which groups it has the same messages."""
+        """Return the per-group checksums, from which another member learns in which groups it has the same messages."""
         self._read_all()
         with self._files_lock:
             return self._files.checksums()
 
     def open(self, ident: str) -> BinaryIO:
-        """Open a message for reading. Raises `OSError`, and `Rejected` for what is no id."""
+        """Open a message for reading. Raises `OSError`, or `Rejected` if `ident` is not an id."""
         return open_file(self._path(ident))
 
     def check_room(self, growth: int) -> None:
-        """Raise `QuarantineFull` unless the store and its disk take this many more bytes. May raise `OSError`."""
+        """Raise `QuarantineFull` unless `growth` more bytes fit in the store and on its disk. May raise `OSError`."""
         if growth > 0 and self.size + growth > self.limit:
             text = f"the quarantine has no room for {growth} bytes: {self.size} of {self.limit} are used"
             raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
@@ -111,7 +111,7 @@ class MessageStore:
             raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
 
     def put(self, ident: str, message: bytes | bytearray) -> None:
-        """Write a message durably. Raises `QuarantineFull` and the errors of the storage."""
+        """Write a message durably. Raises `QuarantineFull` and storage errors."""
         path = self._path(ident)
         self._read_all()
         with self._writing, refusals(path):
@@ -120,7 +120,7 @@ class MessageStore:
             self._note(ident, len(message))
 
     def probe(self) -> None:
-        """Write a file as `put` does, and delete it. Raises the errors of the storage."""
+        """Test the disk: write a file as `put` does, and delete it. Raises storage errors."""
         path = self.folder / _PROBE
         self._read_all()
         with self._writing, refusals(path):
@@ -128,7 +128,7 @@ class MessageStore:
             path.unlink()
 
     def is_written_before(self, ident: str, moment: float) -> bool:
-        """Say whether a message has a file that is older than this time. Raises the errors of the storage."""
+        """Return whether a message has a file that is older than `moment`. Raises storage errors."""
         path = self._path(ident)
         with refusals(path):
             try:
@@ -137,7 +137,7 @@ class MessageStore:
                 return False
 
     def remove(self, ident: str, *, written_before: float) -> None:
-        """Delete a message, unless a retry has written it since that time: its record may then be on its way."""
+        """Delete a message, unless a retry rewrote it since `written_before`: its record may then be on its way."""
         path = self._path(ident)
         self._read_all()
         with self._writing, refusals(path):
@@ -148,9 +148,9 @@ class MessageStore:
             self._note(ident, None)
 
     def walk(self) -> Generator[list[str], None, None]:
-        """Yield the ids of all files in the folder, in parts, and note the files that were added or deleted by hand.
+        """Yield the ids of all files in the folder, in batches, and pick up files that were added or deleted by hand.
 
-        Raises the errors of the storage.
+        Raises storage errors.
         """
         self._read_all()
         seen = [0] * GROUPS
@@ -169,7 +169,7 @@ class MessageStore:
                 yield []
 
     def look_at(self, ident: str) -> None:
-        """Note whether a message has a file, which may have been added or deleted by hand."""
+        """Refresh the in-memory entry of a message, whose file may have been added or deleted by hand."""
         path = self._path(ident)
         self._read_all()
         with self._writing, refusals(path):
@@ -216,16 +216,16 @@ class MessageStore:
 
 
 def has_disk_room(folder: Path, size: int) -> bool:
-    """Say whether this many more bytes leave the node its reserve on the folder's disk. Raises `OSError`."""
+    """Return whether the folder's disk keeps its reserve after `size` more bytes are written. Raises `OSError`."""
     return shutil.disk_usage(folder).free - size >= QUARANTINE_RESERVE_BYTES
 
 
 def is_id(name: str) -> bool:
-    """Say whether this can be the name of a message's file."""
+    """Return whether `name` is a valid name for a message file."""
     return _ID.fullmatch(name) is not None
 
 
 def _entries(folder: Path) -> Iterator[os.DirEntry[str]]:
-    """Yield the entries of a folder. Unlike `os.scandir` itself, this may be dropped before its end."""
+    """Yield the entries of a folder. Unlike a bare `os.scandir`, the iterator may be abandoned early."""
     with os.scandir(folder) as entries:
         yield from entries

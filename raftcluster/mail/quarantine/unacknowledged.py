@@ -1,12 +1,12 @@
-"""Marks the messages that this host has written to its store, and for which the mail server has not got a 250.
+"""Marks for messages that this host has stored, but has not acknowledged to the mail server with a 250.
 
-The mail server still has such a message and will send it again. So if the cluster is restored or recovered meanwhile,
-its file is no held mail that has lost its record.
+The mail server still has such a message and will resend it. If the cluster is restored or recovered in the meantime,
+its file must therefore not be treated as held mail that has lost its record.
 
-A mark may be missing, but it must never be wrong. So it is made without a sync, and is removed durably before the
-answer. It is a file that has the modification time of the message's file, and it counts only while that time fits.
-Releases before 0.5 know no marks, but they write the message again before they acknowledge it. The marks have a folder
-of their own, so that a saved copy of the store brings back none that has been removed since.
+A mark may be missing, but it must never be wrong. It is therefore created without an fsync, but removed durably before
+the reply. A mark is a file that contains the modification time of the message's file, and it is valid only while that
+time matches. Releases before 0.5 do not know about marks, but they rewrite the message before they acknowledge it. The
+marks have their own folder, so that restoring a saved copy of the store does not bring back removed marks.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ log = logging.getLogger("raftcluster.quarantine")
 
 
 class Unacknowledged:
-    """The messages of a `store` that are known never to have been acknowledged. Any thread may call the methods."""
+    """The messages in a `store` that are known never to have been acknowledged. Thread-safe."""
 
     def __init__(self, store: MessageStore) -> None:
         self._store = store
         self._folder = store.folder.with_name(UNACKNOWLEDGED_FOLDER)
         self._lock = threading.Lock()
+        # Unacknowledged messages that this process has written. Their capture may be in progress.
         self._written: set[str] = set()
-        """The unacknowledged messages that this process has written. Their capture may be under way."""
 
     def among(self, ids: Sequence[str]) -> set[str]:
-        """Return those of these messages that are marked."""
+        """Return the subset of `ids` that is marked."""
         marked = set()
         for ident in self._names().intersection(ids):
             with self._lock:
@@ -47,7 +47,7 @@ class Unacknowledged:
         return marked
 
     def put(self, ident: str, message: bytes | bytearray) -> None:
-        """Store a message, and mark it unless it may have been acknowledged before. Raises as `MessageStore.put`."""
+        """Store a message, and mark it unless it may have been acknowledged before. Raises like `MessageStore.put`."""
         with self._lock:
             may_be_acknowledged = ident in self._store and not self._is_marked(ident)
             self._store.put(ident, message)
@@ -63,7 +63,7 @@ class Unacknowledged:
                 log.debug("message %s is not marked as unacknowledged: %s", ident, error)
 
     def acknowledge(self, ident: str) -> None:
-        """Remove a message's mark durably. Call this before the answer 250. Raises the errors of the storage."""
+        """Remove a message's mark durably. Call this before replying with 250. Raises storage errors."""
         with refusals(self._folder), suppress(FileNotFoundError):
             with self._lock:
                 self._written.discard(ident)
@@ -73,14 +73,14 @@ class Unacknowledged:
     def delete(self, ident: str) -> None:
         """Delete a marked message that has no record, unless the mail server has sent it since this node started.
 
-        Raises the errors of the storage.
+        Raises storage errors.
         """
         with self._lock:
             if self._is_marked(ident) and ident not in self._written:
                 self._store.remove(ident, written_before=math.inf)
 
     def remove_outdated(self) -> None:
-        """Remove the marks of files that were deleted or written again. One that cannot be removed does no harm."""
+        """Remove the marks of files that were deleted or rewritten. Best effort, since a stale mark is harmless."""
         for ident in self._names():
             with self._lock, suppress(OSError):
                 if not self._is_marked(ident):

@@ -1,6 +1,7 @@
-"""The rules for acts on many held messages: which ones an act takes, and what a change of the settings would remove.
+"""Planning of bulk operations: which held messages they affect, and what a change of the settings would remove.
 
-They run in the client, so that it can ask its user between the plan and the act, whichever release the node runs.
+This code runs in the client, so that it can ask the user for confirmation between planning and acting, regardless of
+the release that the node runs.
 """
 
 from __future__ import annotations
@@ -16,21 +17,21 @@ from raftcluster.mail.quarantine.remote import RemoteQuarantine
 from raftcluster.mail.quarantine.results import Discarded
 
 ID_DIGITS: Final = 2 * ID_BYTES
-"""The id of a message has this many hexadecimal digits."""
+"""Number of hexadecimal digits in a message id."""
 _ID: Final = re.compile(rf"[0-9a-fA-F]{{{ID_DIGITS}}}")
 _DISCARD_STEP: Final = 2_000
-"""One call discards this many messages, so that it ends in time."""
+"""Number of messages discarded per call, so that no call times out."""
 
 
 class Plan(NamedTuple):
-    """The ids of the messages that an act takes, and of the selected ones that it leaves out to prevent harm."""
+    """The ids of the messages that a bulk operation affects, and of the selected ones that it skips for safety."""
 
     ids: list[str]
     left_out: list[str]
 
 
 def check_ids(ids: Sequence[str], advice: str = "") -> None:
-    """Refuse a malformed id before anything is done. The node gets the ids in steps, and would notice it too late."""
+    """Reject malformed ids up front. The node receives the ids in batches, and would notice a bad one too late."""
     for each in ids:
         if not _ID.fullmatch(each):
             raise Rejected(
@@ -41,9 +42,9 @@ def check_ids(ids: Sequence[str], advice: str = "") -> None:
 
 
 def plan_discard(ids: Sequence[str], selected: Sequence[Mapping[str, Any]]) -> Plan:
-    """Plan to discard the messages with these ids, or else those that `Quarantine.select` has found.
+    """Plan to discard the messages with these `ids`, or else those that `Quarantine.select` found.
 
-    A selected message is left out if a recipient outside the selection would lose it too.
+    A selected message is skipped if a recipient outside the selection would lose it too.
     """
     taken = [each["id"] for each in selected if not each["others"]]
     shared = [each["id"] for each in selected if each["others"]]
@@ -51,9 +52,9 @@ def plan_discard(ids: Sequence[str], selected: Sequence[Mapping[str, Any]]) -> P
 
 
 def plan_release(ids: Sequence[str], selected: Sequence[Mapping[str, Any]], *, malware: bool) -> Plan:
-    """Plan to release the messages with these ids, or else the selected ones for which a recipient is waiting.
+    """Plan to release the messages with these `ids`, or else the selected ones for which a recipient is waiting.
 
-    Selected messages are taken oldest first. Those that a filter calls malware are left out unless `malware` is true.
+    Selected messages are ordered oldest first. Those flagged as malware are skipped unless `malware` is true.
     """
     waiting = [each for each in reversed(selected) if each["waiting"]]
     infected = {each["id"] for each in waiting if each["malware"] and not malware}
@@ -62,7 +63,7 @@ def plan_release(ids: Sequence[str], selected: Sequence[Mapping[str, Any]], *, m
 
 
 def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author: str, reason: str) -> Discarded:
-    """Discard any number of messages, with calls that each end in time."""
+    """Discard any number of messages, in batches small enough that no call times out."""
     discarded = 0
     claimed: list[str] = []
     for start in range(0, len(ids), _DISCARD_STEP):
@@ -73,7 +74,7 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
 
 
 def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> float | None:
-    """Return the time in milliseconds before which the future settings remove all mail, or None if none is that old."""
+    """Return the time in milliseconds before which `future` would remove all mail, or None if no mail is that old."""
     if future["retention"] >= present["retention"]:
         return None
     cutoff: float = 1000 * (time.time() - future["retention"])
@@ -84,7 +85,7 @@ def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], futu
 
 
 def messages_to_evict(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> int:
-    """Return how many held messages are above the limit of changed settings, and would therefore be evicted."""
+    """Return how many held messages exceed the limit in the `future` settings, and would therefore be evicted."""
     if future["when_full"] != "evict" or future == present:
         return 0
     surplus: int = quarantine.usage()["messages"] - future["messages"]

@@ -1,7 +1,8 @@
-"""Why a message is held, as the site's filters have written it into its header.
+"""Determines why a message is held, from the fields that the site's filters have added to its header.
 
-A sender can write the same fields, and nothing tells them from a filter's. So every field counts, wherever it stands,
-and one that says "clean" never takes back one that says "infected". A forger can only make his own mail look worse.
+A sender can write the same fields, and they cannot be distinguished from a filter's. Every field therefore counts,
+regardless of its position, and one that says "clean" never overrides one that says "infected". Forgers can only make
+their own mail look worse.
 """
 
 from __future__ import annotations
@@ -12,26 +13,26 @@ from typing import Final, NamedTuple
 from raftcluster.mail.quarantine.headers import header_end
 
 WHY_CHARACTERS: Final = 200
-"""The explanation of why a message is held is cut to this length."""
+"""Maximum length of the explanation of why a message is held."""
 _VALUE_BYTES: Final = 128 * 1024
-"""This much of one field is read. By default, Postfix cuts a field at 100 KiB."""
+"""Maximum number of bytes read from one field. By default, Postfix truncates a field at 100 KiB."""
 
 
 class FilterVerdict(NamedTuple):
-    """What the filters say about a message."""
+    """The filters' verdict on a message."""
 
     why: str
-    """The gravest field of a filter, with its name. It is empty if no known field speaks against the message."""
+    """The most severe filter field, with its name. Empty if no known field flags the message."""
     malware: bool
-    """True if any field calls the message malware."""
+    """True if any field flags the message as malware."""
 
 
 class _Sign(NamedTuple):
-    """A field that speaks against a message. Both patterns ignore case."""
+    """A header field that flags a message. Both patterns ignore case."""
 
     name: bytes
     value: bytes
-    """It is searched for in the unfolded value."""
+    """Pattern to search for in the unfolded value."""
     is_malware: bool = False
 
 
@@ -39,7 +40,7 @@ _SYMBOL: Final = (
     rb"(?<![\w-])(?:\w{1,40}_VIRUS|VIRUS_FOUND|JUST_EICAR|CLAMAV|AV:[\w./-]{1,100})(?![\w-])"
     rb"(?:\([-\d.]{1,9}\)\[[^]]{1,100}\])?"
 )
-"""A scanner's finding among the symbols of rspamd, SpamAssassin or amavis. `CLAM_VIRUS_FAIL` is none."""
+"""Matches a virus scanner's finding among the symbols of rspamd, SpamAssassin or amavis, but not `CLAM_VIRUS_FAIL`."""
 
 _SIGNS: Final = (
     _Sign(rb"X-Virus-Status", rb"^(?:infected|yes|virus)", is_malware=True),  # ClamAV's milter, and clamassassin
@@ -58,7 +59,7 @@ _SIGNS: Final = (
     _Sign(rb"X-Amavis-Alert", rb"^bad header"),
     _Sign(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"\d"),  # The site may hold mail by its score alone.
 )
-"""The signs, with the gravest first."""
+"""The fields that flag a message, most severe first."""
 
 _FIELD: Final = re.compile(rb"^(%b)[ \t]*:" % b"|".join(sign.name for sign in _SIGNS), re.IGNORECASE | re.MULTILINE)
 _FIELD_END: Final = re.compile(rb"\n(?![ \t])")
@@ -66,7 +67,7 @@ _PATTERNS: Final = [(re.compile(sign.name, re.IGNORECASE), re.compile(sign.value
 
 
 def read_verdict(message: bytes) -> FilterVerdict:
-    """Return what the filters say. The whole header is read, so that no amount of padding hides a field."""
+    """Return the filters' verdict. The whole header is read, so that no amount of padding hides a field."""
     end = header_end(message)
     verdict = FilterVerdict("", malware=False)
     gravest = len(_SIGNS)

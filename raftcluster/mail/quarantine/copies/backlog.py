@@ -1,8 +1,8 @@
-"""The backlog: the held messages that this host lacks, and what is known about their whereabouts.
+"""The backlog: the held messages that this host lacks, and what is known about where they are.
 
-A message is *to fetch* until it arrives or the members have said that they do not have it. It is *away* if the linked
-members have said so while another member had no link, and *lost* if all members have. A message that was held a moment
-ago is not *due* yet and is counted nowhere, since ordinary traffic must not make a host unready.
+A message is *to fetch* until it arrives or the members report that they do not have it. It is *away* if all linked
+members reported that while another member had no link, and *lost* if all members did. A message that was held a moment
+ago is not *due* yet and is not counted, because ordinary traffic must not make a host unready.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from raftcluster.mail.quarantine.id_set import IdSet
 
 _IDS_AT_ONCE: Final = 1_000
-"""This many ids are moved while the lock is held."""
+"""Maximum number of ids moved per acquisition of the lock."""
 
 
 class Count(NamedTuple):
@@ -25,7 +25,7 @@ class Count(NamedTuple):
     example: str = ""
 
     def plus(self, other: Count) -> Count:
-        """Return the count of the messages of both."""
+        """Return the sum of both counts."""
         return Count(self.number + other.number, self.example or other.example)
 
 
@@ -36,7 +36,7 @@ class Tally(NamedTuple):
     away: Count
     lost: Count
     is_complete: bool
-    """False while the cluster may have due messages of which this host does not know yet."""
+    """False while the cluster may have due messages that this host does not know about yet."""
 
 
 class _Young(NamedTuple):
@@ -47,12 +47,12 @@ class _Young(NamedTuple):
 
 
 class Backlog:
-    """The messages that have a record and no file on this host. One thread changes it, and any may call `tally`."""
+    """The messages that have a record but no file on this host. One thread changes it; any thread may call `tally`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
+        # Messages that are not due yet, by id.
         self._young: dict[str, _Young] = {}
-        """The messages that are not due yet, by their ids."""
         self._to_fetch = IdSet()
         self._away = IdSet()
         self._lost = IdSet()
@@ -60,7 +60,7 @@ class Backlog:
         self._is_complete = False
 
     def tally(self) -> Tally:
-        """Return the messages that are due now."""
+        """Count the messages that are due now."""
         with self._lock:
             self._ripen()
             return Tally(count(self._to_fetch), count(self._away), count(self._lost), self._is_complete)
@@ -73,18 +73,18 @@ class Backlog:
             yield from group.batches(size)
 
     def among(self, ids: Sequence[str]) -> set[str]:
-        """Return those of these messages that are in the backlog."""
+        """Return the subset of `ids` that is in the backlog."""
         with self._lock:
             return self._due_among(ids) | (self._young.keys() & ids)
 
     def due_among(self, ids: Sequence[str]) -> set[str]:
-        """Return those of these messages that are in the backlog and due."""
+        """Return the subset of `ids` that is in the backlog and due."""
         with self._lock:
             self._ripen()
             return self._due_among(ids)
 
     def add(self, seconds: Mapping[str, float]) -> None:
-        """Note messages, each with the seconds until it is due. A known one stays as it is."""
+        """Add messages, given as a map from id to the seconds until it is due. Known messages are left unchanged."""
         now = time.monotonic()
         new = seconds.keys() - self.among(list(seconds))
         with self._lock:
@@ -92,11 +92,11 @@ class Backlog:
             self._ripen()
 
     def mark_complete(self) -> None:
-        """Note that all lacking messages have just been added."""
+        """Record that all missing messages have now been added."""
         self._is_complete = True
 
     def mark_arrived(self, ident: str) -> bool:
-        """Remove a message that was fetched. Return True if others that were given up are to be fetched again."""
+        """Remove a fetched message. Return True if other away or lost messages should now be fetched again."""
         with self._lock:
             self._ripen()
             self._young.pop(ident, None)
@@ -111,16 +111,16 @@ class Backlog:
         return True
 
     def mark_away(self, ids: Sequence[str]) -> None:
-        """Note that no linked member has these messages. Those that are lost stay so."""
+        """Record that no linked member has these messages. Lost messages remain lost."""
         self._move(ids, self._to_fetch, self._away)
 
     def mark_lost(self, ids: Sequence[str]) -> None:
-        """Note that no member has these messages."""
+        """Record that no member has these messages."""
         self._move(ids, self._to_fetch, self._lost)
         self._move(ids, self._away, self._lost)
 
     def expect_away(self) -> None:
-        """Count the messages that are away as to be fetched, because a member has linked that may have them."""
+        """Move the *away* messages back to *to fetch*, because a member that may have them has connected."""
         self._expect(self._away)
 
     def remove(self, ids: Sequence[str]) -> None:
@@ -160,5 +160,5 @@ class Backlog:
 
 
 def count(ids: IdSet) -> Count:
-    """Return the count of these messages."""
+    """Return the number of `ids`, with the oldest as the example."""
     return Count(len(ids), "".join(ids.after("", 1)))

@@ -1,6 +1,6 @@
-"""The census: it has every host read its files of held messages, and counts the intact copies of each.
+"""The census: asks every host to read its files of held messages, and counts the intact copies of each message.
 
-Any member can take it, also one that runs no quarantine. It goes page by page, so that its memory does not grow.
+Any member can run it, even one without a quarantine. It works page by page to keep its memory use bounded.
 """
 
 from __future__ import annotations
@@ -27,40 +27,40 @@ from raftcluster.mail.quarantine.store import is_id
 log = logging.getLogger("raftcluster.quarantine")
 
 _PAGE_MESSAGES: Final = 1_000
-"""A page has at most this many messages."""
+"""Maximum number of messages per page."""
 _PAGE_FILE_BYTES: Final = 256 * MIB
-"""A page ends when its messages are this large, so that a slow disk reads them within the time of a call."""
+"""Total message size at which a page ends, so that a slow disk can read the page before the call times out."""
 _ROWS: Final = 200
-"""This many records are read at once on the tick thread."""
+"""Number of records per read on the tick thread."""
 READING_SECONDS: Final = 15.0
-"""Before a removal, the hosts read their files for this long. Of the rest, they only say whether they have them."""
+"""Time for reading files before a member is removed. After that, hosts only report whether the other files exist."""
 
 _States = Mapping[str, Sequence[FileState] | None]
-"""The state of each message's file by the host's name, or None for a host that has not answered."""
+"""The state of each message's file, by host name. None for a host that did not answer."""
 
 
 class CensusPage(NamedTuple):
-    """What the hosts have of some messages. A file that a host of version 0.2 has counts as intact."""
+    """Census results for one page of messages. A file on a host with version 0.2 counts as intact."""
 
     messages: int
     single: list[str]
-    """The ids of the messages of which one intact copy was found."""
+    """Ids of the messages with exactly one intact copy found."""
     lost: list[str]
-    """The ids of the messages of which no member has an intact copy."""
+    """Ids of the messages with no intact copy on any member."""
     unknown: list[str]
-    """The ids of the messages of which only a member that has not answered can have an intact copy."""
+    """Ids of the messages with no intact copy found, although a member that did not answer may have one."""
     hosts: dict[str, dict[str, int]]
-    """The number of files in each `FileState`, by the name of each host that runs the quarantine and has answered."""
+    """Number of files in each `FileState`, by name of each host that runs the quarantine and answered."""
     damaged: dict[str, list[str]]
-    """The ids of the damaged files, by the host's name."""
+    """Ids of the damaged files, by host name."""
     silent: list[str]
-    """The names of the members that have not answered."""
+    """Names of the members that did not answer."""
     next: str
-    """The id after which the next page begins. It is empty at the end."""
+    """The id after which the next page starts. Empty on the last page."""
 
 
 class Census:
-    """Asks the hosts about their files. Any thread but the tick thread may call the methods."""
+    """Queries the hosts about their message files. May be used from any thread except the tick thread."""
 
     def __init__(
         self, host: Host, links: MemberLinks, names: Callable[[], Mapping[str, str]], copies: Copies | None
@@ -72,7 +72,7 @@ class Census:
         self._copies = copies
 
     def page(self, after: str) -> CensusPage:
-        """Count the copies of the next messages after an id, or of the first ones. Raises `Unavailable`."""
+        """Count the copies of the page of messages after the id `after` ("" for the first). Raises `Unavailable`."""
         contents, last = self._read(_to_key(after) if after else b"")
         states = self._ask_all(contents)
         ids = [each.reference for each in contents]
@@ -97,9 +97,9 @@ class Census:
         )
 
     def of_message(self, ident: str) -> dict[str, str] | None:
-        """Return the `FileState` of a message, or "no answer", by the name of each host that may have it.
+        """Return a message's `FileState`, or "no answer", by name of each host that may have it.
 
-        The result is None for a message that an embedding program keeps. Raises `UnknownMessage`.
+        Returns None for a message that an embedding application stores. Raises `UnknownMessage`.
         """
         message = self._host.query(NAME, lambda tables, now: read_message(tables, now, _to_key(ident)))
         if not self._is_stored_by_hosts(message):
@@ -108,7 +108,7 @@ class Census:
         return {name: answer[0] if answer else "no answer" for name, answer in sorted(states.items())}
 
     def count_only_on(self, node_id: str) -> int:
-        """Count the messages of which this member has a copy, and no other one that answers. Raises `Unavailable`."""
+        """Count the messages that member `node_id` has and no other reachable member has. Raises `Unavailable`."""
         hosts = [] if self._copies is None else [self._host.id]
         hosts += [peer for peer, link in self._links.links().items() if STREAM in link.hello.get("streams", ())]
         if node_id not in hosts:
@@ -125,13 +125,13 @@ class Census:
                 with suppress(RaftclusterError):
                     contents = self._lacking(host, contents, is_reading)
             number += len(contents)
-            with suppress(RaftclusterError):  # Unless it says otherwise, it may have all that the others lack.
+            with suppress(RaftclusterError):  # If it does not answer, assume it has all that the others lack.
                 number -= len(self._lacking(node_id, contents, is_reading))
             if not after:
                 return number
 
     def _lacking(self, host: str, contents: list[Content], is_reading: bool) -> list[Content]:
-        """Return the messages of which a host has no usable file. Raises the errors of a stream."""
+        """Return the messages for which `host` has no usable file. Propagates stream errors."""
         if not contents:
             return []
         if host != self._host.id or self._copies is None:
@@ -158,12 +158,12 @@ class Census:
         return contents, after
 
     def _is_stored_by_hosts(self, message: HeldMessage) -> bool:
-        """Tell held mail from that of an embedding program, which may also use the id as its reference."""
+        """Distinguish mail stored by nodes from an application's mail, which may also use the id as its reference."""
         if message.content.reference != message.content.id.hex():
             return False
         if self._copies is not None:
             return True
-        from raftcluster.mail.quarantine.held_mail import KEY  # It imports smtplib, which takes long.
+        from raftcluster.mail.quarantine.held_mail import KEY  # It imports smtplib, which is slow to load.
 
         return message.content.is_sealed(message.seal, [KEY])
 

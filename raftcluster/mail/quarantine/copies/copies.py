@@ -1,14 +1,15 @@
-"""Copies: every host's store follows the cluster's records. It fetches what it lacks, and deletes what has no record.
+"""Keeps each host's store in sync with the cluster's records: fetches missing messages and deletes unrecorded ones.
 
-Messages stay out of the Raft log. They travel on a stream of the kind `STREAM`, which carries one request: a list of
-[id, size]. The answer has the chunks of each message in turn, then an empty one; that alone for a message that the
-member lacks. Only the digest in the record makes a copy valid. A request for one byte of a message asks whether the
-member has it. The item `_CHECKSUMS` asks for the checksums of its store; version 0.2 answers it with nothing.
-Likewise for an item [id, digest], which has the member read its file and answer with the `FileState`.
+Messages stay out of the Raft log. They travel on a stream of kind `STREAM`, which carries one request: a list of [id,
+size]. The answer consists of the chunks of each message in turn, each message terminated by an empty chunk. For a
+message that the member lacks, only the empty chunk is sent. A copy is valid only if it matches the digest in the
+record. A request for one byte of a message asks whether the member has it. The item `_CHECKSUMS` asks for the checksums
+of the member's store, and an item [id, digest] makes the member read its file and answer with the `FileState`. Version
+0.2 answers both with nothing.
 
-A round costs what has changed since the last one, which `RecordIds` finds. A survey compares all records with all
-files: at the start, and then every few minutes. What is still lacking is asked for again after a survey, and when a
-member has linked or was removed.
+The cost of a round is proportional to the changes since the last one, which `RecordIds` finds. A survey compares all
+records with all files, at startup and then every few minutes. Messages that are still missing are requested again after
+a survey, and when a member connects or is removed.
 """
 
 from __future__ import annotations
@@ -43,53 +44,53 @@ from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
 
 QUARANTINE_RETRY_SECONDS: Final = 2.0
-"""After this long, a node asks again for a new message that it has not got."""
+"""Delay before a node asks again for a new message that it has not received."""
 QUARANTINE_SURVEY_SECONDS: Final = 600.0
-"""At this interval a node compares all records with all its files. With very many, the interval is longer."""
+"""Interval at which a node compares all records with all its files. It is longer if there are very many records."""
 
 
 log = logging.getLogger("raftcluster.quarantine")
 
 ReadMembers = Callable[[], Mapping[str, int]]
-"""Returns the cluster time in milliseconds at which each member has joined, by the member's id."""
+"""Returns the cluster time at which each member joined, in milliseconds, by member id."""
 
 STREAM: Final = "quarantine"
 """The kind of stream on which members ask each other for messages."""
 
 _CHUNK_BYTES: Final = 256 * core_limits.KIB
 _ROWS: Final = 100
-"""Of one read on the tick thread, and of one request."""
+"""Maximum number of messages per read on the tick thread, and per request."""
 _REST_SECONDS: Final = 0.002
-"""Between two such reads: checks of mail go first."""
+"""Pause between reads on the tick thread, so that mail checks take priority."""
 _GATHER_SECONDS: Final = 0.1
-"""Between two rounds, so that a burst of messages shares one stream."""
+"""Pause between rounds, so that a burst of messages shares one stream."""
 _TURN_SECONDS: Final = 1.0
-"""A round deletes for this long and fetches for this long, so that neither keeps new messages waiting."""
+"""Time budget per round for deleting, and again for fetching, so that neither delays new messages."""
 _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
-"""For this many records, the pause between two surveys grows by its own length, to bound the load."""
+"""Number of records for which the survey interval grows by another base interval, to bound the load."""
 _SURVEYED_AT_ONCE: Final = 1_000
-"""A survey rests after this many records."""
+"""Number of records that a survey processes between pauses."""
 _CHECKSUMS: Final = "checksums"
 _LIMIT: Final = "limit"
 _LIMIT_BYTES: Final = 16
 _DAMAGED_PREFIX: Final = b"quarantine damaged "
 
 OnIds = Callable[[Sequence[str]], None]
-"""A callback that gets the ids of some messages."""
+"""A callback that receives a batch of message ids."""
 
 FileState = Literal["intact", "damaged", "absent", "unchecked"]
-"""What a host has of a message. A host of version 0.2 can only say that it has a file, which is then unchecked."""
+"""State of a host's copy of a message. Version 0.2 can only report that a file exists, which counts as unchecked."""
 _ANSWERED_STATES: Final[Mapping[bytes, FileState]] = {b"intact": "intact", b"damaged": "damaged", b"absent": "absent"}
 
 
 class MessageLost(Unavailable):
-    """All members have answered, and none has the message. Trying again does not help."""
+    """All members answered, and none has the message. Retrying does not help."""
 
 
 class Copies(Background):
-    """Keeps the `store` in line with the records, and sends its messages to other members.
+    """Keeps the `store` in sync with the records, and sends its messages to other members.
 
-    Any thread but the tick thread may call the methods.
+    May be used from any thread except the tick thread.
     """
 
     def __init__(
@@ -103,48 +104,46 @@ class Copies(Background):
         self._streams: set[Stream] = set()
         self._records = RecordIds(host, self._on_records, self._rest)
         self._sweeper = Sweeper(host, store, self._rest)
+        # Messages that this host has captured since the last round.
         self._captured = IdSet()
-        """The messages that this host has captured since the last round."""
         self._local = local
         keys = local.keys(_DAMAGED_PREFIX) if local.begun else []
+        # Ids of damaged files as saved in the local store, so that they are checked again after a restart.
         self._saved_damage = {key.removeprefix(_DAMAGED_PREFIX).decode() for key in keys}
-        """The local store has these ids of damaged files, so that they are checked again after a restart."""
+        # The store size limit that each member last reported.
         self._limits: dict[str, int] = {}
-        """Maps a member to the size limit of its store, as it has last told it."""
+        # Messages whose file a check found damaged or deleted. The next round replaces them.
         self._suspect = IdSet(self._saved_damage)
-        """The messages whose file a check has found damaged or deleted, and which the next round replaces."""
+        # Messages whose file is damaged, and for which no member has provided an intact copy.
         self._damaged = IdSet()
-        """The messages whose file is damaged, and of which no member has given an intact copy."""
         self._watchers: list[tuple[OnIds, OnIds]] = []
+        # Messages to request. One is removed when it arrives, or when it is due and all linked members have answered.
         self._wanted = IdSet()
-        """The messages to ask for. One leaves when it has arrived, or is due and all linked members have answered."""
+        # The latest messages that this round found missing. They are fetched ahead of a long backlog.
         self._newly_wanted: list[str] = []
-        """The last messages that this round has found lacking. They go before a long backlog."""
+        # The rest of `_wanted`, if the last round did not get through it.
         self._unasked: Iterator[list[str]] | None = None
-        """The rest of `_wanted`, if the last round has not reached its end."""
+        # Set when the store refuses a copy. Cleared when a file is deleted, when the disk has space again, and by a
+        # survey.
         self._is_full = False
-        """This is true after the store has refused a copy.
-
-        That ends when a file is deleted, when the disk has room again, and with a survey.
-        """
+        # Size of the copy that did not fit on the disk, or 0 if disk space is not the problem.
         self._awaited_bytes = 0
-        """The disk has had no room for a copy of this size. It is 0 if the disk is not the obstacle."""
         self._backlog = Backlog()
+        # True once all records have been read from tables that had caught up with the cluster.
         self._has_counted = False
-        """True once all records were read from tables that had caught up with the cluster."""
         self._next_survey = 0.0
+        # The linked members at the start of the last round.
         self._known_processes: dict[str, str] = {}
-        """The linked members at the beginning of the last round."""
+        # All members at the start of the last round.
         self._known_members: Mapping[str, int] = {}
-        """All members at the beginning of the last round."""
         self.trouble = ""
-        """The reason why the store has refused the last copy."""
+        """Why the store refused the last copy."""
         host.on_apply(NAME, self._on_apply)
 
     def watch(self, on_stored: OnIds, on_gone: OnIds) -> None:
-        """Report the messages that get both a record and a file here, and those whose record goes.
+        """Register callbacks for messages that gain both a record and a local file, and for removed records.
 
-        Call this before `start`. The callbacks run on the thread of the copies.
+        Call this before `start`. The callbacks run on this object's background thread.
         """
         self._watchers.append((on_stored, on_gone))
 
@@ -157,20 +156,20 @@ class Copies(Background):
         self.wake()
 
     def has_unreported_captures(self) -> bool:
-        """Return True while the callbacks of `watch` have not been told of a message that this host has captured."""
+        """Return True if this host has captured a message that the `watch` callbacks have not seen yet."""
         return bool(self._captured)
 
     def close(self) -> None:
-        """End the transfers and the thread. A second call does nothing."""
+        """Abort the transfers and stop the thread. Idempotent."""
         self._closed.set()
         for stream in self._streams.copy():
             stream.abort()
         super().close()
 
     def open(self, ident: str) -> BinaryIO:
-        """Open a message as an `OpenMessage` does, but first replace its file if that is missing or damaged.
+        """Open a message like an `OpenMessage`, but first replace its file if it is missing or damaged.
 
-        Raises `MessageLost` if no member has the message, and `Unavailable` if none has it that answers.
+        Raises `MessageLost` if no member has the message, and `Unavailable` if no reachable member has it.
         """
         own = None
         with suppress(OSError), self._store.open(ident) as file:
@@ -207,7 +206,7 @@ class Copies(Background):
         raise MessageLost("the message is lost: no host has an intact file of it", subject=ident, remedy=remedy)
 
     def check(self, ident: str, digest: bytes) -> FileState:
-        """Read this host's file of a message, and have it replaced if it is damaged or was deleted."""
+        """Read this host's file of a message and return its state. Schedule a repair if it is damaged or deleted."""
         state: FileState
         try:
             with self._store.open(ident) as file:
@@ -226,11 +225,11 @@ class Copies(Background):
         return "unchecked" if ident in self._store else "absent"
 
     def damaged(self) -> Count:
-        """Return the messages whose file was found damaged and could not be replaced. This never waits."""
+        """Count the messages whose file was found damaged and could not be replaced. Never blocks."""
         return count(self._damaged)
 
     def serve(self, stream: Stream) -> None:
-        """Answer a member's request. This runs on the thread of the stream."""
+        """Answer a member's request. Runs on the stream's thread."""
         request = stream.receive()
         if not isinstance(request, list):
             return
@@ -250,7 +249,7 @@ class Copies(Background):
             stream.send(b"")
 
     def tally(self) -> Tally:
-        """Return the messages that should be on this host by now and are not. This never waits."""
+        """Count the messages that should be on this host by now but are not. Never blocks."""
         has_new_link = self._has_new_link(self.processes())
         tally = self._backlog.tally()
         if has_new_link:  # That member may be ready before the next round has asked it.
@@ -258,34 +257,35 @@ class Copies(Background):
         return tally
 
     def processes(self) -> dict[str, str]:
-        """Return the process of each linked member, as its hello names it, by the member's id."""
+        """Return the process instance of each linked member, taken from its hello, by member id."""
         return {peer: str(link.hello.get(INSTANCE)) for peer, link in self._links.links().items()}
 
     def sources(self) -> dict[str, str]:
-        """Return those of `processes` that run the quarantine."""
+        """Return the entries of `processes` for the members that run the quarantine."""
         hellos = {peer: link.hello for peer, link in self._links.links().items()}
         return {peer: str(each.get(INSTANCE)) for peer, each in hellos.items() if STREAM in each.get("streams", ())}
 
     def recorded(self, ids: Sequence[str]) -> list[str]:
-        """Return those of these messages that had a record in the last round."""
+        """Return the subset of `ids` that had a record in the last round."""
         return self._records.ids.among(ids)
 
     def held_by(self, peer: str, ids: Sequence[str]) -> list[str]:
-        """Ask a member which of these messages it has a file of. Raises the errors of a stream."""
+        """Ask a member which of these messages it has a file for. Propagates stream errors."""
         with self._request(peer, [[ident, 1] for ident in ids]) as stream:
             return [ident for ident in ids if _receive(stream, 1)]
 
     def equal_groups(self, peer: str) -> set[int]:
-        """Return the groups of ids in which a member has the same files as this host. Raises the errors of a stream."""
+        """Return the id groups in which `peer` has the same files as this host. Propagates stream errors."""
         ours = self._store.checksums()
         with self._request(peer, [_CHECKSUMS]) as stream:
             theirs = _receive(stream, CHECKSUMS_BYTES)
         return set(equal_groups(ours, theirs)) if len(theirs) == CHECKSUMS_BYTES else set()
 
     def limits_of_others(self) -> dict[str, int]:
-        """Ask the other hosts for the size limits of their stores, and return these by the hosts' names.
+        """Ask the other hosts for the size limits of their stores, and return the limits by host name.
 
-        A host that does not answer keeps the limit that it has last told. One of an older version has the limit 0.
+        For a host that does not answer, the limit that it last reported is used. A host with an older version has the
+        limit 0.
         """
         for peer in self.sources():
             with suppress(RaftclusterError), self._request(peer, [_LIMIT]) as stream:
@@ -319,7 +319,7 @@ class Copies(Background):
             self._survey()
             pauses = 1 + len(self._records.ids) // _MESSAGES_PER_SURVEY_PAUSE
             self._next_survey = time.monotonic() + QUARANTINE_SURVEY_SECONDS * pauses
-        with suppress(RaftclusterError):  # If nothing can be deleted, as without a quorum, copies are still made.
+        with suppress(RaftclusterError):  # Keep fetching even if nothing can be deleted, as without a quorum.
             self._sweeper.hasten_expiry()
             if self._sweeper.delete_gone(_TURN_SECONDS):
                 self._is_full = False
@@ -330,7 +330,7 @@ class Copies(Background):
         self._save_damage()
 
     def _follow_records(self) -> None:
-        for ids in self._captured.batches(_ROWS):  # Their records may go again before a round has seen them.
+        for ids in self._captured.batches(_ROWS):  # Their records may be removed before a round sees them.
             self._records.ids.add(ids)
             self._note_stored(ids)
             self._captured.remove(ids)
@@ -355,14 +355,14 @@ class Copies(Background):
     def _note_lacking(self, ids: Sequence[str]) -> None:
         for batch in self._batches(ids):
             ages = self._host.query(NAME, partial(_read_ages, batch))
-            # What was held before this host has counted is due at once, however young it is.
+            # Messages held before this host's initial count are due immediately, however recent they are.
             grace = limits.QUARANTINE_COPY_SECONDS
             self._backlog.add({ident: grace - age if self._has_counted else 0.0 for ident, age in ages.items()})
             self._wanted.add(ages)
             self._newly_wanted = list(ages)
 
     def _count(self) -> None:
-        """Find all that this host lacks at its start. An emptied host's tables show nothing before they catch up."""
+        """Find all messages missing at startup. Needs current tables: a wiped host's are empty until it catches up."""
         try:
             self._host.query(
                 NAME, lambda tables, now: None, consistency="linearizable", deadline=QUARANTINE_RETRY_SECONDS
@@ -375,7 +375,7 @@ class Copies(Background):
         self._next_survey = 0.0
 
     def _follow_members(self) -> None:
-        """Ask for the backlog again if a member has linked or was removed, since that changes where messages can be."""
+        """Request the backlog again if a member connected or was removed, which changes where messages can be."""
         members = self._members()
         processes = self.processes()
         if self._has_new_link(processes):
@@ -415,7 +415,7 @@ class Copies(Background):
         self._is_full = False
 
     def _mend(self) -> None:
-        """Replace the files that a check has found damaged, and note those that were added or deleted by hand."""
+        """Replace the files that a check found damaged, and record those that were added or deleted by hand."""
         end = time.monotonic() + _TURN_SECONDS
         for (ident,) in self._suspect.batches(1):
             self._suspect.remove([ident])
@@ -432,7 +432,7 @@ class Copies(Background):
                 return
 
     def _save_damage(self) -> None:
-        """Bring the local store's ids of damaged files up to date. One that is yet to be checked again stays."""
+        """Persist the ids of damaged files in the local store. Ids that still await a recheck are kept."""
         damage = {ident for ids in self._damaged.batches(_SURVEYED_AT_ONCE) for ident in ids}
         damage.update(self._suspect.among(self._saved_damage))
         if changed := damage ^ self._saved_damage:
@@ -440,14 +440,14 @@ class Copies(Background):
             self._saved_damage = damage
 
     def _forget_settled(self) -> None:
-        """End an alarm soon after its messages have come another way. This reads a sample; a survey reads the rest."""
+        """Drop backlog entries settled by other means, so the alarm clears soon. Reads a sample; surveys read all."""
         for ids in self._backlog.batches(_ROWS):
             if not any(map(self._store.has_noted, ids)) or len(self._still_lacking(ids)) == len(ids):
                 return
             self._rest()
 
     def _still_lacking(self, ids: Sequence[str]) -> list[Content]:
-        """Return the records of those messages that are held and not stored, and forget the others."""
+        """Return the records of those `ids` that are held but not stored here, and stop tracking the other ids."""
         stored = {ident for ident in ids if ident in self._store}
         contents = self._contents(ident for ident in ids if ident not in stored)
         settled = list({*ids} - {each.reference for each in contents})
@@ -457,7 +457,7 @@ class Copies(Background):
         return contents
 
     def _fetch(self) -> None:
-        """Ask the members for the messages in `_wanted`, newest first. The next round goes on where this one ends."""
+        """Request the messages in `_wanted` from the members, newest first. The next round resumes where this stops."""
         end = time.monotonic() + _TURN_SECONDS
         failed: set[str] = set()
         if self._awaited_bytes and self._has_disk_room(self._awaited_bytes):
@@ -480,7 +480,7 @@ class Copies(Background):
         self._unasked = None
 
     def _fetch_batch(self, ids: Sequence[str], failed: set[str]) -> None:
-        """Ask the members for these messages, except the `failed` ones, to which those are added that do not answer."""
+        """Request these messages from all members not in `failed`. Members that do not answer are added to `failed`."""
         lacking = {each.reference: each for each in self._still_lacking(ids)}
         due = self._backlog.due_among(ids)
         linked = self.processes()
@@ -518,21 +518,21 @@ class Copies(Background):
         self.wake()  # The next round finds what was held in the meantime.
 
     def _note_absence(self, ids: Sequence[str], linked: Mapping[str, str]) -> None:
-        """Note that none of the `linked` members has these messages."""
+        """Record that none of the `linked` members has these messages."""
         members = self._members() if ids else {}
         if self._host.id not in members or not self._has_counted:
             return
         if members.keys() <= {self._host.id, *linked}:
             self._backlog.mark_lost(ids)
         else:
-            # A new host waits for the absent member, which may have all earlier mail. The other hosts stay ready when
-            # a member dies with a message that it has just taken.
+            # A new host waits for the absent member, which may have all earlier mail. The other hosts stay ready when a
+            # member dies with a message that it has just accepted.
             joined = id_at(members[self._host.id])
             self._backlog.mark_away([ident for ident in ids if ident > joined])
 
     @contextmanager
     def _request(self, peer: str, items: Sequence[Value]) -> Iterator[Stream]:
-        """Send a member a request with these items, and give the stream that has the answer."""
+        """Send a member a request with these items, and yield the stream that carries the answer."""
         self._rest(0)
         with closing(self._links.open_stream(peer, STREAM)) as stream:
             self._streams.add(stream)
@@ -583,7 +583,7 @@ class Copies(Background):
 
 
 def ask_for_states(links: MemberLinks, peer: str, contents: Sequence[Content]) -> list[FileState]:
-    """Have a member check its files of these messages. Raises the errors of a stream."""
+    """Ask a member to verify its files of these messages, and return their states. Propagates stream errors."""
     with closing(links.open_stream(peer, STREAM)) as stream:
         stream.send([[each.reference, each.digest] for each in contents])
         answers = [_receive(stream, max(map(len, _ANSWERED_STATES))) for _ in contents]
@@ -593,14 +593,14 @@ def ask_for_states(links: MemberLinks, peer: str, contents: Sequence[Content]) -
 
 
 def ask_for_presence(links: MemberLinks, peer: str, contents: Sequence[Content]) -> list[FileState]:
-    """Ask a member which of these messages it has a file of, unread. Raises the errors of a stream."""
+    """Ask a member which of these messages it has a file for, without reading the files. Propagates stream errors."""
     with closing(links.open_stream(peer, STREAM)) as stream:
         stream.send([[each.reference, 1] for each in contents])
         return ["unchecked" if _receive(stream, 1) else "absent" for _ in contents]
 
 
 def _read_messages(ids: Iterable[str], tables: ReadTables, now: int) -> list[HeldMessage]:
-    """Return the records with these ids, without those of an embedding program, which keeps its messages itself."""
+    """Return the records with these ids, except those of an application that stores its messages itself."""
     found = []
     for ident in ids:
         with suppress(UnknownMessage):
@@ -613,12 +613,12 @@ def _read_contents(ids: Iterable[str], tables: ReadTables, now: int) -> list[Con
 
 
 def _read_ages(ids: Iterable[str], tables: ReadTables, now: int) -> dict[str, float]:
-    """Return the seconds since the capture of each message. Its id can be days older, if Postfix had to try again."""
+    """Return the seconds since each message was captured. The id can be days older if Postfix had to retry."""
     return {each.content.reference: (now - each.captured) / 1000 for each in _read_messages(ids, tables, now)}
 
 
 def _receive(stream: Stream, size: int) -> bytes:
-    message = io.BytesIO()  # It hands its bytes over without a copy.
+    message = io.BytesIO()  # `getvalue` returns its bytes without copying them.
     while (chunk := stream.receive()) != b"":
         if not isinstance(chunk, bytes) or message.tell() + len(chunk) > size:
             raise Unavailable("the answer is not the message that was asked for", subject=stream.label)

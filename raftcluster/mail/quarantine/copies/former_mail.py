@@ -1,17 +1,17 @@
-"""Sets aside the messages that a former cluster has held, and of which this one has never had a record.
+"""Sets aside messages that a former cluster held, and for which this cluster never had a record.
 
-After a `restore` or a `recover`, a host may have files of mail that came later than the state from which the cluster
-was made. Without a record they would be deleted like discarded mail. They are moved to a folder of their own instead,
-and an alarm lasts until the administrator has emptied that. If `rejoin` has saved the former cluster's record of a
-message, its envelope is written beside it. A message that this host is known never to have acknowledged is deleted
-instead, because the mail server will send it again. It then gets an id of this cluster's time.
+After a `restore` or a `recover`, a host may have files of mail that arrived later than the state from which the cluster
+was created. Without a record, they would be deleted like discarded mail. Instead they are moved to a separate folder,
+and an alarm stays raised until the administrator empties it. If `rejoin` saved the former cluster's record of a
+message, its envelope is written next to it. A message that this host is known never to have acknowledged is deleted
+instead, because the mail server will send it again. It then gets a new id based on this cluster's time.
 
-An id begins with the time of its message. So the later mail has the ids between the newest one that the cluster has
-inherited and its founding. A host that comes from another cluster may have gone on holding mail there, so the files
+An id starts with the time of its message, so the later mail has ids between the newest id that the cluster inherited
+and the cluster's founding. A host that comes from another cluster may have continued to hold mail there, so the files
 that it had before it joined count as well.
 
-A deferred message keeps its id when the mail server sends it again, so it may be held after mail with newer ids. Its
-file is written again then. So a file with an older id counts too if it was written in that period.
+A deferred message keeps its id when the mail server resends it, so it may be held after mail with newer ids. Its file
+is rewritten at that point. A file with an older id therefore also counts if it was written during that period.
 """
 
 from __future__ import annotations
@@ -43,33 +43,33 @@ from raftcluster.storage.former_records import read_records
 
 FORMER_FOLDER: Final = "quarantine-former"
 LOOK_SECONDS: Final = 2.0
-"""At this interval a node looks whether the folder has been emptied, and repeats a comparison that has failed."""
+"""Interval at which a node checks whether the folder has been emptied, and retries a failed comparison."""
 COMPARE_SECONDS: Final = 1_200.0
-"""The files are compared at this interval, so that one which was copied in by hand is found before it is deleted."""
+"""Interval between comparisons of files and records, so that a file copied in by hand is found before it is deleted."""
 
 log = logging.getLogger("raftcluster.quarantine")
 
 _KEY: Final = b"quarantine/inherited"
-"""The key of the local row with the `_Inheritance`."""
+"""Key of the `_Inheritance` in the local store."""
 _ROWS: Final = 100
-"""This many records are looked up in one read on the tick thread."""
+"""Number of records looked up per read on the tick thread."""
 _REST_SECONDS: Final = 0.002
-"""The comparison pauses this long between its steps, so that checks of mail go first."""
+"""Pause between the steps of a comparison, so that mail checks take priority."""
 
 
 class _Inheritance(NamedTuple):
-    """What a host has noted when it first ran the quarantine in its present cluster. Times are in milliseconds."""
+    """What a host recorded when it first ran the quarantine in its current cluster. Times are in milliseconds."""
 
     cluster_id: str
     newest: str
-    """The greatest id that the cluster has inherited, or an empty text."""
+    """The greatest id that the cluster inherited, or an empty string."""
     founded_at: int
     changed_at: int
-    """The time at which this host has come from another cluster, or 0."""
+    """When this host moved here from another cluster, or 0."""
 
 
 class FormerMail(Background):
-    """Compares the files of `store` with the records as soon as the node has a quorum, and then now and again."""
+    """Compares the files in `store` with the records as soon as the node has a quorum, and then periodically."""
 
     def __init__(self, context: NodeContext, store: MessageStore, unacknowledged: Unacknowledged) -> None:
         super().__init__("former-mail")
@@ -83,7 +83,7 @@ class FormerMail(Background):
         self._started_at = int(time.time() * 1000)
 
     def troubles(self) -> dict[str, str]:
-        """Return the alarms by their codes. This never waits."""
+        """Return the active alarms by code. Never blocks."""
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
             "it cannot be released, and this host cannot rule out that Postfix has sent some of it again or still will "
@@ -116,7 +116,7 @@ class FormerMail(Background):
         deferred: set[str] = set()
         with closing(self._store.walk()) as parts:
             for ids in parts:
-                # The marks are read first, because a retry gets its record before it loses its mark.
+                # Read the marks first, because a retry gets its record before it loses its mark.
                 deferred.update(self._unacknowledged.among(ids))
                 former.update(self._former_among(ids, inheritance))
                 if self._closed.wait(_REST_SECONDS):
@@ -151,7 +151,7 @@ class FormerMail(Background):
                         yield ident
 
     def _may_be_late_retry(self, ident: str, inheritance: _Inheritance) -> bool:
-        """Say whether the former cluster wrote this file after the newest inherited message, despite an older id."""
+        """Return whether the former cluster wrote this file after the newest inherited message, despite an older id."""
         if ident >= inheritance.newest:
             return False
         try:
@@ -161,7 +161,7 @@ class FormerMail(Background):
         return time_of(inheritance.newest) < written_at < max(inheritance.founded_at, inheritance.changed_at)
 
     def _inheritance(self) -> _Inheritance:
-        """Wait until the tables are current, and return what was noted for this cluster. Raises `Unavailable`."""
+        """Wait until the tables are current, and return the `_Inheritance` for this cluster. Raises `Unavailable`."""
         node = self._context.node
         query = partial(self._context.host.query, NAME)
         now = query(lambda tables, now: now, consistency="linearizable", deadline=LOOK_SECONDS)
@@ -174,7 +174,7 @@ class FormerMail(Background):
             raise Unavailable("this node is no member yet", subject=node.name)
         founded_at = min(joined.values())
         newest = query(partial(_read_newest_before, id_at(founded_at)))
-        # Cluster time may be held back at that of an old backup, while the former cluster's went on with the clocks.
+        # Cluster time may be held back at the time of an old backup, while the former cluster's followed the clocks.
         founded_at += unconfirmed_ms(now, time.time() * 1000)
         changed_at = joined[node.id] + unconfirmed_ms(joined[node.id], self._started_at)
         found = _Inheritance(node.facts["cluster_id"], newest, founded_at, changed_at if noted else 0)
@@ -196,7 +196,7 @@ class FormerMail(Background):
 
 
 def _envelope_text(record: bytes) -> bytes:
-    """Return the sender and the recipients of a record as commands of SMTP, or nothing if it is damaged."""
+    """Return a record's sender and recipients as SMTP commands, or empty bytes if the record is damaged."""
     try:
         values, *_ = codec.unpack(record)
         envelope = Envelope.of(values)
@@ -217,7 +217,7 @@ def _read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[s
 
 
 def _read_newest_before(end: str, tables: ReadTables, now: int) -> str:
-    """Return the greatest recorded id below `end`, or "". Tables are only read forwards, so this bisects."""
+    """Return the greatest recorded id below `end`, or "". Bisects, because tables can only be scanned forward."""
     newest = ""
     low = 0
     high = int(end, 16)

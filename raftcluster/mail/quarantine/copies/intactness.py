@@ -1,4 +1,4 @@
-"""Judges whether one held message is intact, from its record and from what each host has of it."""
+"""Decides whether a held message is intact, based on its record and the state of each host's copy."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Mapping
 
 
 def is_intact(is_sealed: bool | None, copies: Mapping[str, str]) -> bool | None:
-    """Return True if the record and at least one copy are intact, and None if that is not known.
+    """Return True if the record and at least one copy are intact, False if not, and None if that is unknown.
 
     Args:
-        is_sealed: Whether the seal of the record fits, or None if the node has no key.
-        copies: What `Census.of_message` has found on each host. A copy that a host has not checked counts as intact.
+        is_sealed: Whether the record's seal is valid, or None if the node has no key.
+        copies: What `Census.of_message` found on each host. An unchecked copy counts as intact.
     """
     states = set(copies.values())
     if is_sealed is False or states & {"intact", "unchecked"}:

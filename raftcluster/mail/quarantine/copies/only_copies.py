@@ -1,9 +1,9 @@
-"""The search for held messages that are on this host's disk and on no other.
+"""Detection of held messages that exist only on this host's disk.
 
-The hosts that lack a message cannot be left to report it, since they may run no quarantine. So this host asks the
-members for each of its messages until one has it. That answer holds while the member is down, and ends when it is
-removed or runs as a new process, which may have an empty disk. Where many messages are in question, checksums of both
-stores answer for most of them at once.
+The hosts that lack a message cannot be relied on to report it, since they may not run a quarantine. This host therefore
+asks the members about each of its messages until one has it. That answer remains valid while the member is down, and is
+dropped when the member is removed or restarts, possibly with an empty disk. If many messages are in question, comparing
+the checksums of both stores settles most of them in one step.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.store import MessageStore
 
 QUARANTINE_SEARCH_SECONDS: Final = 5.0
-"""At this interval a node searches for messages that no other member has."""
+"""Interval at which a node searches for messages that no other member has."""
 HAND_OVER_SECONDS: Final = 10.0
-"""Before it stops, a service waits at most this long for the members to fetch the messages that only it has."""
+"""Maximum time that a stopping service waits for the members to fetch the messages that only it has."""
 
 
 log = logging.getLogger("raftcluster.quarantine")
 
 _HAND_OVER_PAUSE_SECONDS: Final = 0.1
-"""While a stop waits for the copies, the searches are this far apart."""
+"""Interval between searches while a shutdown waits for the copies."""
 _ASKED_AT_ONCE: Final = 1_000
-"""This many messages are named in one request. For more than that, the checksums are compared first."""
+"""Maximum number of messages per request. If there are more, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
-"""For this many messages without a copy, the pause between two questions about them grows by that between searches."""
+"""Number of uncopied messages for which the pause between queries about them grows by another search interval."""
 
 
 class OnlyCopies(Background):
-    """Finds the messages of which no other member is known to have a copy.
+    """Finds the messages that no other member is known to have a copy of.
 
-    It has a thread of its own, and any thread may call `count`.
+    Runs on its own thread. `count` may be called from any thread.
     """
 
     def __init__(self, node_id: str, members: ReadMembers, store: MessageStore, copies: Copies) -> None:
@@ -53,31 +53,32 @@ class OnlyCopies(Background):
         self._members = members
         self._store = store
         self._copies = copies
+        # Messages that this host has received since the last search.
         self._unasked = IdSet()
-        """The messages that this host has got since the last search."""
+        # Messages that a member was found to have, by (member id, process).
         self._held_by: dict[tuple[str, str], IdSet] = {}
-        """The messages that a member was found to have, by the member's id and process."""
+        # Messages without a copy, grouped by the monotonic time at which that was first noticed.
         self._waiting: list[tuple[float, IdSet]] = []
-        """The messages without a copy, by the monotonic time at which they were first found so."""
+        # Messages that have been without a copy for too long.
         self._alone = IdSet()
-        """The messages that have been without a copy for too long."""
+        # Monotonic time at which to ask the members about `_alone` again.
         self._next_question = 0.0
-        """The monotonic time at which the members are asked about `_alone` again."""
         self._known_sources: Mapping[str, str] = {}
         self._has_others = False
         self._is_stopping = False
+        # Set once a shutdown has nothing left to wait for.
         self._handed_over = threading.Event()
-        """This is set once a stop has nothing to wait for."""
         copies.watch(self._unasked.add, self._forget)
 
     def count(self) -> Count:
-        """Return the messages that have been without a copy for too long. This never waits."""
+        """Count the messages that have been without a copy for too long. Never blocks."""
         return count(self._alone) if self._has_others else Count()
 
     def hand_over(self) -> None:
-        """Wait until each message of this host is on another member too, but at most `HAND_OVER_SECONDS`.
+        """Wait up to `HAND_OVER_SECONDS` until every message on this host is also on another member.
 
-        Call this before a stop, when no more messages come in. It waits only while a linked member runs the quarantine.
+        Call this before shutdown, once no more messages arrive. It waits only while a linked member runs the
+        quarantine.
         """
         if self._closed.is_set() or not self._copies.sources():
             return
@@ -87,12 +88,12 @@ class OnlyCopies(Background):
             log.warning("this host stops with held messages that no other host is known to have; they stay on its disk")
 
     def close(self) -> None:
-        """End the thread, and the wait of `hand_over`. A second call does nothing."""
+        """Stop the thread and unblock `hand_over`. Idempotent."""
         self._handed_over.set()
         super().close()
 
     def _forget(self, ids: Sequence[str]) -> None:
-        """Forget messages whose record has gone. This runs on the thread that copies messages."""
+        """Forget messages whose record was removed. Runs on the thread that copies messages."""
         for group in (self._unasked, self._alone, *self._held_by.copy().values()):
             group.remove(ids)
 
@@ -107,7 +108,7 @@ class OnlyCopies(Background):
         super()._pause(_HAND_OVER_PAUSE_SECONDS if self._is_stopping else seconds)
 
     def _search(self) -> None:
-        """Ask the members for the held messages that are here and, as far as is known, on no other member."""
+        """Ask the members about the local messages that no other member is known to have."""
         others = self._members().keys() - {self._node_id}
         self._has_others = bool(others)
         if not others:

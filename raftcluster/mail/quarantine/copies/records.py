@@ -1,10 +1,10 @@
-"""The ids of the cluster's records in memory, from which a host learns which records have come and gone.
+"""In-memory set of the cluster's record ids, from which a host learns which records were added and removed.
 
-The tables keep no list of their changes, and no order tells what is new: messages have different lifetimes, and an id
-can be days older than its capture. Only a comparison of all ids finds every change. One follows each change, but these
-comparisons get a small share of the time. So that a large quarantine need not wait for them, the likely places are
-looked at first: the newest and the oldest ids, the next expiries, and the latest acts. If the number of records then
-shows that something was missed, the comparison comes sooner.
+The tables keep no change list, and no ordering reveals what is new: messages have different lifetimes, and an id can be
+days older than its capture. Only a full comparison of all ids finds every change. One follows each change, but full
+comparisons are throttled to a small share of the time. So that a large quarantine need not wait for them, the likely
+places are checked first: the newest and the oldest ids, the next expiries, and the latest audit trail entries. If the
+record count then shows that a change was missed, the full comparison runs sooner.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, read_acts, read_usage
 
 _IDS: Final = 1_000
-"""This many ids are compared in one read on the tick thread."""
+"""Number of ids compared per read on the tick thread."""
 _LIKELY_IDS: Final = 100
-"""This many ids are looked at in each of the likely places."""
+"""Number of ids checked in each of the places where changes are likely."""
 _COMPARISON_SHARE: Final = 1 / 101
-"""The comparisons of all ids take this share of a core: each rests a hundred times as long as it has worked."""
+"""Share of a core for full comparisons: each is followed by a pause a hundred times as long as its work."""
 _URGENT_SHARE: Final = 1 / 4
-"""They take this share when a change is known to be missed."""
+"""Share of a core for full comparisons when a change is known to have been missed."""
 
 OnChange = Callable[[Sequence[str], Sequence[str]], None]
-"""Gets the ids of records that have come, and of those that have gone. If it raises, it gets them again later."""
+"""Called with the ids of added and of removed records. If it raises, the same ids are reported again later."""
 
 
 class _Glance(NamedTuple):
-    """What one read finds in the likely places."""
+    """Result of one read of the places where changes are likely."""
 
     recorded: set[str]
     unrecorded: set[str]
@@ -47,28 +47,31 @@ class _Glance(NamedTuple):
 
 
 class RecordIds:
-    """Follows this node's tables. One thread calls `follow` and `compare_all`, and any may use the rest."""
+    """Tracks the record ids in this node's tables.
+
+    Only one thread may call `follow` and `compare_all`. The rest may be used from any thread.
+    """
 
     def __init__(self, host: Host, on_change: OnChange, rest: Callable[[], None]) -> None:
-        """`rest` is called between two reads, and raises to end the work."""
+        """`rest` is called between reads, and may raise to abort the work."""
         self.ids = IdSet()
         self._host = host
         self._on_change = on_change
         self._rest = rest
         self._expiring: list[str] = []
         self._newest_act: int | None = None
+        # Whether the tables have changed since the last full comparison started.
         self._has_changed = True
-        """True if the tables have changed since the last comparison of all ids began."""
         self._compared_at = 0.0
         self._comparison_seconds = 0.0
 
     def note_change(self) -> None:
-        """Note that the tables have changed. This never waits."""
+        """Record that the tables have changed. Never blocks."""
         self._has_changed = True
 
     def follow(self) -> None:
         """Report the changes since the last call. Raises `Unavailable`."""
-        # A second look finds what has changed during the first one.
+        # A second pass finds what changed during the first one.
         is_complete = self._look_at_likely_places() or self._look_at_likely_places()
         rest = rest_after(self._comparison_seconds, _COMPARISON_SHARE if is_complete else _URGENT_SHARE)
         if (self._has_changed or not is_complete) and time.monotonic() >= self._compared_at + rest:
@@ -87,7 +90,7 @@ class RecordIds:
         self._comparison_seconds = 2 * (time.thread_time() - begin)  # The tick thread does about as much.
 
     def _look_at_likely_places(self) -> bool:
-        """Report the changes there, and return True if the number of records is then as expected."""
+        """Report the changes in the likely places, and return True if the record count is then as expected."""
         newest = next(self.ids.batches(_LIKELY_IDS), [])
         self._compare_after(newest[-1] if len(newest) == _LIKELY_IDS else "")
         likely = {*self._expiring, *self.ids.after("", _LIKELY_IDS)}

@@ -1,8 +1,8 @@
-"""The deletion of files that have no record.
+"""Deletion of message files that have no record.
 
-A file whose record this host has seen go is deleted at once. Any other file without a record stays for an hour: its
-capture may be repeated, or a `restore` may have taken its record, and an administrator may want to save it. Nothing is
-deleted before a quorum has confirmed that there is no record, and nothing while its capture is under way.
+A file is deleted immediately if this host saw its record being removed. Any other file without a record is kept for an
+hour: its capture may be retried, or a `restore` may have dropped its record and an administrator may want to save it.
+Nothing is deleted before a quorum confirms that there is no record, or while its capture is in progress.
 """
 
 from __future__ import annotations
@@ -24,35 +24,35 @@ from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES
 from raftcluster.mail.quarantine.store import MessageStore
 
 QUARANTINE_ORPHAN_SECONDS: Final = 3_600.0
-"""A file stays this long if its record was never seen, or if its capture has failed and may be repeated."""
+"""Grace period for a file whose record was never seen, or whose capture failed and may be retried."""
 
 
 _ROWS: Final = 500
-"""This many records or acts are looked up in one read on the tick thread."""
+"""Number of records or audit trail entries looked up per read on the tick thread."""
 _QUORUM_SECONDS: Final = 1.0
-"""A deletion waits this long for a quorum, and is then tried again later."""
+"""How long a deletion waits for a quorum before it is postponed."""
 _OVERDUE_MILLISECONDS: Final = 1_000
-"""A record is overdue this long after its expiry. A cluster that is not idle has removed it by then."""
+"""Time after its expiry at which a record is overdue. A cluster that is not idle has removed it by then."""
 _NO_MESSAGE: Final = b"\xff" * ID_BYTES
-"""No message has this id, which is of the year 10889."""
+"""An id that no message has: its timestamp is in the year 10889."""
 
 
 class Sweeper:
-    """Deletes files from the `store`. One thread calls the methods, but any may call `capturing`."""
+    """Deletes files from the `store`. Single-threaded, except that any thread may call `capturing`."""
 
     def __init__(self, host: Host, store: MessageStore, rest: Callable[[], None]) -> None:
-        """`rest` is called between two reads, and raises to end the work."""
+        """`rest` is called between reads, and may raise to abort the work."""
         self._host = host
         self._store = store
         self._rest = rest
+        # Messages whose record was removed, and whose file has yet to be deleted.
         self._gone = IdSet()
-        """The messages whose record has gone, and whose file has yet to be deleted."""
+        # Other files without a record, grouped by the monotonic time at which that was first noticed.
         self._orphans: list[tuple[float, IdSet]] = []
-        """The other files without a record, by the monotonic time at which they were first found so."""
         self._lock = threading.Lock()
         self._under_way: Counter[str] = Counter()
+        # By message id, the monotonic time from which the tables reflect the outcome of its last capture.
         self._settled_at: dict[str, float] = {}
-        """The monotonic time from which the tables show the outcome of a message's last capture, by its id."""
 
     @contextmanager
     def capturing(self, ident: str) -> Iterator[None]:
@@ -69,25 +69,25 @@ class Sweeper:
                 self._settled_at[ident] = time.monotonic() + doubt
 
     def note_gone(self, ids: Sequence[str]) -> None:
-        """Note that the records of these messages have gone."""
+        """Schedule the files of these messages for deletion, because their records were removed."""
         self._gone.add(filter(self._store.has_noted, ids))
 
     def note_discarded(self, unrecorded: IdSet) -> None:
-        """Note as gone those of these files that the trail shows as discarded, as while this host was down.
+        """Schedule the `unrecorded` files for deletion that the audit trail shows as discarded.
 
-        Raises `Unavailable` and the errors of the storage.
+        This catches discards made while this host was down. Raises `Unavailable` and storage errors.
         """
         after = 0
         while unrecorded and (acts := self._host.query(NAME, partial(_read_acts, after))):
             after = acts[-1].number
             discards = {act.message.hex(): act.time for act in acts if act.what == "discarded"}
-            # A file that is younger than the discard is of a repeated capture, whose record may yet come.
+            # A file newer than the discard belongs to a retried capture, whose record may still arrive.
             ids = unrecorded.among(discards)
             self.note_gone([ident for ident in ids if self._store.is_written_before(ident, discards[ident] / 1000)])
             self._rest()
 
     def hasten_expiry(self) -> None:
-        """Send a command that changes nothing if a record is overdue, since only a log entry removes expired records.
+        """Submit a no-op command if a record is overdue, because expired records are only removed by a log entry.
 
         Raises `Unavailable`.
         """
@@ -95,9 +95,9 @@ class Sweeper:
             self._host.submit(NAME, ["discard", _NO_MESSAGE, "", self._host.name], lambda result, error: None)
 
     def delete_gone(self, seconds: float) -> bool:
-        """Delete files whose record has gone, for about this long. Return True if any was deleted.
+        """Spend about `seconds` deleting files whose record was removed. Return True if any was deleted.
 
-        Raises `Unavailable` without a quorum, and the errors of the storage.
+        Raises `Unavailable` without a quorum, and storage errors.
         """
         end = time.monotonic() + seconds
         has_deleted = False
@@ -110,7 +110,7 @@ class Sweeper:
         return has_deleted
 
     def delete_orphans(self, unrecorded: IdSet) -> None:
-        """Delete those of all files without a record whose time has come. The errors are those of `delete_gone`."""
+        """Given all files without a record, delete those whose grace period is over. Raises like `delete_gone`."""
         now = time.monotonic()
         with self._lock:
             self._settled_at = {ident: at for ident, at in self._settled_at.items() if at > now}
@@ -125,9 +125,9 @@ class Sweeper:
                     self._delete(ids, written_before=time.time() - QUARANTINE_ORPHAN_SECONDS)
 
     def _delete(self, ids: Sequence[str], *, written_before: float) -> set[str]:
-        """Delete each of these files if it has no record and was written before that time.
+        """Delete each of these files if it has no record and is older than `written_before`.
 
-        Return the ids of those that are kept for the sake of a capture.
+        Return the ids of the files that were kept because of a capture.
         """
         self._rest()
         asked_at = time.monotonic()

@@ -1,4 +1,4 @@
-"""The part of `verify` that has all hosts check their files of held mail, and judges what the census has counted."""
+"""The held-mail part of `verify`: asks all hosts to check their files, and evaluates the census."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from raftcluster.verification.report import VerificationReport
 
 _TABLE: Final = "quarantine.messages"
 _EXAMPLES: Final = 100
-"""The report names this many messages of each kind."""
+"""Maximum number of messages of each kind that the report names."""
 _PROGRESS_SECONDS: Final = 1.0
 _KINDS: Final = ("single", "lost", "unknown")
-"""The report counts the messages in these fields of a `CensusPage`."""
+"""The `CensusPage` fields whose messages the report counts."""
 
 
 @dataclass(frozen=True)
 class ReportWithMail(VerificationReport):
-    """The report of a cluster that holds mail. Damage counts before a missing answer, and tables before mail."""
+    """Report for a cluster that holds mail. Damage takes precedence over a missing answer, and tables over mail."""
 
     held_mail: Mapping[str, Any] = field(default_factory=dict)
 
@@ -34,7 +34,7 @@ class ReportWithMail(VerificationReport):
 def with_held_mail(
     steps: Iterator[str | VerificationReport], census: Census, seconds: float
 ) -> Iterator[str | VerificationReport]:
-    """Yield the `steps` that verify the tables, then check the held mail in the rest of the time, and report both."""
+    """Yield the `steps` that verify the tables, then check the held mail in the remaining time, and report both."""
     end = time.monotonic() + seconds
     for step in steps:
         if isinstance(step, VerificationReport) and any(each.table == _TABLE and each.rows for each in step.tables):
@@ -45,7 +45,7 @@ def with_held_mail(
 
 
 def _count(census: Census, end: float) -> Generator[str, None, dict[str, Any]]:
-    """Add up the pages of the census until the monotonic time `end`, and yield texts about the progress."""
+    """Add up the pages of the census until the monotonic time `end`, yielding progress messages."""
     totals: Counter[str] = Counter(dict.fromkeys(["messages", *_KINDS], 0))
     hosts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     examples: dict[str, list[str]] = {kind: [] for kind in _KINDS}

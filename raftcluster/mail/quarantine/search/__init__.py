@@ -1,6 +1,6 @@
-"""Finds held messages.
+"""Search for held messages.
 
-Begin with `search`. It takes records and headers from `reading`, and asks `matching` whether they fit. With
-`serve --quarantine`, the `index` in its `index_file` makes that quick. `selection` has the stricter rules by which
-messages are chosen for a discard or a release of many.
+Start with `search`. It gets records and headers from `reading`, and asks `matching` whether they match. With `serve
+--quarantine`, the `index`, stored in its `index_file`, speeds this up. `selection` has the stricter rules that choose
+messages for a bulk discard or release.
 """

@@ -1,12 +1,12 @@
 """The search index of one host. It is derived from the records and the files, and can be deleted at any time.
 
-The index only tells a search which messages it need not read. It is *complete* when it has as many entries as the
-cluster has records, and their sizes have the same sum. A search has that checked first. While the index is incomplete,
-the search goes through all ids, and reads each message that the index does not know.
+The index only tells a search which messages it can skip. It is *complete* when it has as many entries as the cluster
+has records, and their sizes have the same sum. A search checks this first. While the index is incomplete, the search
+scans all ids, and reads each message that the index does not know.
 
-To *follow* the cluster, the index looks where changes are to be expected: at the newest ids, at the oldest ones, and at
-the acts. If that leaves it incomplete, it is compared with all ids, newest first, until it is complete. A *survey* is
-such a comparison that goes on to the end, and so checks every entry for damage.
+To *follow* the cluster, the index checks the places where changes are likely: the newest ids, the oldest ids, and the
+audit trail. If it is still incomplete, it is compared with all ids, newest first, until it is complete. A *survey* is
+such a comparison that continues to the end, and thereby checks every entry for damage.
 """
 
 from __future__ import annotations
@@ -46,32 +46,32 @@ from raftcluster.mail.quarantine.search.reading import (
 )
 
 INDEX_ROUND_SECONDS: Final = 2.0
-"""At this interval the index follows the cluster, if no search has it do so earlier."""
+"""Interval at which the index catches up with the cluster, unless a search triggers that sooner."""
 INDEX_SURVEY_SECONDS: Final = 6 * 3_600.0
-"""At this interval, and at the start, every entry is compared with its checksum and with the cluster's record."""
+"""Interval at which every entry is checked against its checksum and the cluster's record. Also done at startup."""
 INDEX_RETRY_SECONDS: Final = 60.0
-"""The interval is this long while the disk is full, or the index fails again and again."""
+"""Interval between rounds while the disk is full or the index keeps failing."""
 
 log = logging.getLogger("raftcluster.quarantine")
 
 _NEWEST_ROWS: Final = 200
-"""This many of the newest ids are compared each time that the index follows the cluster."""
+"""Number of newest ids that are compared each time the index catches up with the cluster."""
 _STEP_ENTRIES: Final = 50_000
-"""One step of a search goes through this many entries."""
+"""Number of entries scanned in one step of a search."""
 _STEP_IDS: Final = 200
-"""One step of a search ends when this many messages may fit."""
+"""Number of candidate messages at which a step of a search ends."""
 _WAIT_SECONDS: Final = 0.2
-"""A search waits this long for the index's own thread, and then goes through all ids."""
+"""How long a search waits for the index's thread before it falls back to scanning all ids."""
 _REST_SECONDS: Final = 0.002
-"""The thread rests this long between two reads on the tick thread, because checks of mail go first."""
+"""Pause between reads on the tick thread, so that mail checks take priority."""
 
 
 class _Changes(NamedTuple):
-    """The places of the tables at which changes are to be expected, as they were at one moment."""
+    """A snapshot of the places in the tables where changes are likely."""
 
     usage: tuple[int, int]
     newest: list[tuple[bytes, bytes]]
-    """The last ids with their packed states, the last one first."""
+    """The newest ids with their packed states, newest first."""
     first_id: bytes
     first_expiry: tuple[int, bytes]
     last_act: int
@@ -79,24 +79,24 @@ class _Changes(NamedTuple):
 
 
 class SearchIndex(Background):
-    """Keeps the index in `folder` in line with the records. Any thread but the tick thread may call the methods.
+    """Keeps the index in `folder` in sync with the records. May be used from any thread except the tick thread.
 
-    No fault of the index reaches a caller: the index is then rebuilt, and knows nothing in the meantime.
+    Index failures never reach the caller: the index is rebuilt, and behaves as if it were empty in the meantime.
     """
 
     def __init__(self, host: Host, folder: Path, open_message: OpenMessage) -> None:
         """Prepare the index. `open_message` opens this host's own file of a message, and asks no other host."""
         super().__init__("index", postpone_seconds=INDEX_ROUND_SECONDS)
+        # Number of consecutive rounds that ended without a usable file.
         self._faults = 0
-        """This many rounds in a row have ended without a usable file."""
         self.open_message = open_message
         self.is_complete = False
         """Whether the index was complete when it last followed the cluster."""
         self._host = host
         self._folder = folder
         self._file: IndexFile | None = None
+        # Held from a read of the tables until the result is written to the file.
         self._changing = threading.RLock()
-        """It is held from a read of the tables until the file has what was read."""
         self._is_surveyed = False
         self._lacks_room = False
         self._next_survey = 0.0
@@ -104,7 +104,7 @@ class SearchIndex(Background):
         self._unread_stop = END
 
     def close(self) -> None:
-        """End the thread and close the file. A second call does nothing."""
+        """Stop the thread and close the file. Idempotent."""
         super().close()
         with self._changing:
             file = self._file
@@ -113,7 +113,7 @@ class SearchIndex(Background):
                 file.close()
 
     def catch_up(self) -> bool:
-        """Follow the cluster, and say whether the index is complete now."""
+        """Catch up with the cluster, and return whether the index is now complete."""
         file = self._file
         if file is None or not self._is_surveyed or not self._changing.acquire(timeout=_WAIT_SECONDS):
             return False
@@ -125,9 +125,9 @@ class SearchIndex(Background):
             self._changing.release()
 
     def step(self, terms: Terms, stop: bytes) -> SearchStep | None:
-        """Return the next messages before `stop` that may fit a search, or None after a fault.
+        """Return the next messages before `stop` that may match a search, or None if the index failed.
 
-        The result leaves nothing out only if `catch_up` has just returned True.
+        The result is exhaustive only if `catch_up` has just returned True.
         """
         file = self._file
         if file is not None and self._is_surveyed:
@@ -138,7 +138,7 @@ class SearchIndex(Background):
         return None
 
     def unfitting(self, terms: Terms, start: bytes, stop: bytes) -> set[bytes]:
-        """Return those ids from `start` to before `stop` of which the index knows that they do not fit a search."""
+        """Return the ids in [`start`, `stop`) that the index knows not to match a search."""
         file = self._file
         if file is not None:
             with self._dropping_on_fault(file):
@@ -182,12 +182,12 @@ class SearchIndex(Background):
             stop = start
 
     def _follow(self, file: IndexFile) -> bool:
-        """Take over the changes at the places where they are to be expected, and say whether the index is complete."""
+        """Apply the changes from the places where they are likely, and return whether the index is complete."""
         with self._changing:
             changes = self._host.query(NAME, partial(_read_changes, self._last_act))
             file.change(changes.discarded)
             if older := file.older(changes.first_id, changes.first_expiry, STATE_ROWS):
-                rows = self._host.query(NAME, partial(_read_states_of, list(older)))  # An expiry can be put off.
+                rows = self._host.query(NAME, partial(_read_states_of, list(older)))  # An expiry can be extended.
                 _renew(file, older, {ident: MessageState.of(row) for ident, row in rows})
             self._last_act = changes.last_act
             self._compare(file, changes.newest, changes.newest[-1][0] if changes.newest else END, END)
@@ -195,7 +195,7 @@ class SearchIndex(Background):
             return self.is_complete
 
     def _compare(self, file: IndexFile, rows: Sequence[tuple[bytes, bytes]], start: bytes, stop: bytes) -> None:
-        """Make the entries from `start` to before `stop` those of `rows`, which are all the states in that range."""
+        """Sync the entries in [`start`, `stop`) with `rows`, which must be all the states in that range."""
         states = {ident: MessageState.of(row) for ident, row in rows}
         known: set[bytes] = set()
         while stop > start:  # After a restore or many discards, the range may have far more entries than states.
@@ -206,7 +206,7 @@ class SearchIndex(Background):
             file.change((), self._entries({ident: state for ident, state in states.items() if ident not in known}))
 
     def _read_unread(self, file: IndexFile) -> bool:
-        """Try the next of the messages that this host did not have, and say whether one of them has arrived."""
+        """Retry the next batch of messages that this host did not have, and return whether any has arrived."""
         with self._changing:
             ids = file.unread(self._unread_stop, _NEWEST_ROWS)
             self._unread_stop = ids[-1] if len(ids) == _NEWEST_ROWS else END
@@ -216,7 +216,7 @@ class SearchIndex(Background):
         return bool(arrived)
 
     def _has_room(self) -> bool:
-        """Say whether the index may grow. As with the messages, the rest of the disk is left to the Raft log."""
+        """Return whether the index may grow. As with the messages, a disk reserve is left for the Raft log."""
         lacks_room = shutil.disk_usage(self._folder).free < store.QUARANTINE_RESERVE_BYTES
         if lacks_room and not self._lacks_room:
             log.warning("the search index of held mail cannot grow, so searches get slow: free disk space")
@@ -224,7 +224,7 @@ class SearchIndex(Background):
         return not lacks_room
 
     def _entries(self, states: Mapping[bytes, MessageState]) -> list[IndexEntry]:
-        """Make the entries of these messages. One that has expired gets no texts, but counts until it is removed."""
+        """Build the entries for these messages. An expired one gets no text, but counts until it is removed."""
         entries = []
         for ident, message in read_records(self._host, list(states)):
             state = states[ident]
@@ -249,7 +249,7 @@ class SearchIndex(Background):
 
     @contextmanager
     def _dropping_on_fault(self, file: IndexFile | None) -> Iterator[None]:
-        """End the block at a fault of `file`, and delete that file so that the next round rebuilds it."""
+        """If `file` fails in the block, suppress the error and delete the file, so that the next round rebuilds it."""
         try:
             yield
         except (sqlite3.Error, OSError) as error:
@@ -269,7 +269,7 @@ class SearchIndex(Background):
 
 
 def _renew(file: IndexFile, entries: Mapping[bytes, IndexEntry], states: Mapping[bytes, MessageState]) -> set[bytes]:
-    """Remove those of the entries that have no state, and give the others their expiry. Return the ids that stay."""
+    """Remove the entries without a matching state, and update the expiry of the others. Return the remaining ids."""
     kept = {
         ident: entry
         for ident, entry in entries.items()

@@ -1,4 +1,4 @@
-"""The file of the search index: an SQLite database with the texts by which each held message can be found."""
+"""Storage for the search index: an SQLite database with the searchable text of each held message."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftcluster.mail.quarantine.search.matching import Terms
 
 _NAME: Final = "index.sqlite"
 _VERSION: Final = 2
-"""Raise this when the table changes, or the way in which its texts are made. Each host then rebuilds its index."""
+"""Schema version. Increment it when the table or the derivation of its text changes; each host then rebuilds."""
 _SCHEMA: Final = f"""
     BEGIN;
     CREATE TABLE entries (
@@ -34,11 +34,11 @@ _CONDITIONS: Final = {
     "address": "(instr(senders, :{text}) OR instr(recipients, :{text}) OR NOT is_read)",
     "subject": "(instr(subject, :{text}) OR NOT is_read)",
 }
-"""The condition for each term of a search. A message whose header was not read may fit any sender and any subject."""
+"""SQL condition for each search term. A message whose header was not read may match any sender and any subject."""
 
 
 class IndexEntry(NamedTuple):
-    """What the index has about one message. The texts are folded, with one spelling on each line."""
+    """The index entry of one message. The text fields are folded, with one spelling per line."""
 
     id: bytes
     captured: int
@@ -46,20 +46,20 @@ class IndexEntry(NamedTuple):
     size: int
     """The size of the message's record, as the cluster counts it."""
     is_read: int
-    """This is 1 if the header was read, and 0 if this host did not have the message."""
+    """1 if the header was read, 0 if this host did not have the message."""
     senders: bytes
     recipients: bytes
     subject: bytes
 
 
 def to_lines(texts: Iterable[str]) -> bytes:
-    """Return texts in the form in which an `IndexEntry` has them: with their accents, and without."""
+    """Encode strings for an `IndexEntry`: folded, one per line, both with and without accents."""
     lines = (line for text in texts for line in (fold(text), fold_name(text)))
     return "\n".join(dict.fromkeys(lines)).encode()
 
 
 class IndexFile:
-    """The entries of the index. Any thread may call the methods, which raise `sqlite3.Error` and `OSError`."""
+    """The database of index entries. Thread-safe. The methods may raise `sqlite3.Error` and `OSError`."""
 
     def __init__(self, folder: Path) -> None:
         """Open the file in `folder`, or create both so that only the node's user can read them."""
@@ -82,11 +82,11 @@ class IndexFile:
             self._database.close()
 
     def entries(self, start: bytes, stop: bytes) -> dict[bytes, IndexEntry]:
-        """Return the entries from `start` to before `stop` by their ids. Raises `sqlite3.Error` if one is damaged."""
+        """Return the entries in [`start`, `stop`), by id. Raises `sqlite3.Error` if one is damaged."""
         return self._entries("id >= ? AND id < ?", (start, stop))
 
     def fitting(self, terms: Terms, start: bytes, stop: bytes, limit: int) -> list[bytes]:
-        """Return up to `limit` ids from `start` to before `stop` whose messages may fit, the last one first."""
+        """Return up to `limit` ids in [`start`, `stop`) whose messages may match, in descending order."""
         texts: dict[str, bytes] = {}
         conditions = ["id >= :start", "id < :stop", "captured >= :since", "captured < :before"]
         for name, condition in _CONDITIONS.items():
@@ -100,22 +100,22 @@ class IndexFile:
         )
 
     def unfitting(self, terms: Terms, start: bytes, stop: bytes) -> set[bytes]:
-        """Return the ids from `start` to before `stop` whose entries are intact and do not fit."""
+        """Return the ids in [`start`, `stop`) whose entries are intact and do not match."""
         with self._lock:
             known = self.entries(start, stop)
             return known.keys() - self.fitting(terms, start, stop, len(known))
 
     def id_before(self, stop: bytes, distance: int) -> bytes:
-        """Return the id that comes this many entries before `stop`. It is empty if there are fewer."""
+        """Return the id that is `distance` entries before `stop`, or empty bytes if there are fewer entries."""
         ids = self._ids("SELECT id FROM entries WHERE id < ? ORDER BY id DESC LIMIT 1 OFFSET ?", (stop, distance - 1))
         return ids[0] if ids else b""
 
     def unread(self, stop: bytes, limit: int) -> list[bytes]:
-        """Return up to `limit` ids before `stop` of messages whose header was not read, the last one first."""
+        """Return up to `limit` ids before `stop` of messages whose header was not read, in descending order."""
         return self._ids("SELECT id FROM entries WHERE NOT is_read AND id < ? ORDER BY id DESC LIMIT ?", (stop, limit))
 
     def older(self, ident: bytes, expiry: tuple[int, bytes], limit: int) -> dict[bytes, IndexEntry]:
-        """Return up to `limit` entries before `ident`, and as many whose expiry and id come before `expiry`."""
+        """Return up to `limit` entries before `ident`, plus up to `limit` whose (expiry, id) is before `expiry`."""
         by_id = self._entries("id < ? LIMIT ?", (ident, limit))
         return by_id | self._entries("(expires, id) < (?, ?) LIMIT ?", (*expiry, limit))
 
@@ -136,7 +136,7 @@ class IndexFile:
             self.usage = (count + len(entries), size + sum(entry.size for entry in entries))
 
     def _prepare(self) -> None:
-        self._database.execute("PRAGMA secure_delete = ON")  # Nothing of a discarded message stays in a free page.
+        self._database.execute("PRAGMA secure_delete = ON")  # Leave no trace of a discarded message in free pages.
         self._database.execute("PRAGMA temp_store = MEMORY")  # Nothing is written outside the data directory.
         ((version,),) = self._select("PRAGMA user_version")
         if version == 0:
@@ -163,12 +163,12 @@ class IndexFile:
         with self._lock:
             try:
                 return self._database.execute(query, parameters).fetchall()
-            except UnicodeDecodeError as error:  # SQLite has quoted damaged bytes in its error.
+            except UnicodeDecodeError as error:  # SQLite quoted damaged bytes in its error message.
                 raise sqlite3.DatabaseError("the schema is damaged") from error
 
 
 def remove_index(folder: Path) -> None:
-    """Delete the index with its journal, as far as that is possible."""
+    """Delete the index and its journal, ignoring errors."""
     shutil.rmtree(folder, ignore_errors=True)
 
 

@@ -1,4 +1,4 @@
-"""Decides whether a held message fits the terms of a search."""
+"""Matching of held messages against search terms."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _AROUND_ADDRESS: Final = re.compile(r'[\s<>,;:"()]+')
 
 
 class Terms(NamedTuple):
-    """What a search asks for, with the meanings that `Quarantine.search` gives. Times are in milliseconds."""
+    """The terms of a search, as described in `Quarantine.search`. Times are in milliseconds."""
 
     sender: str = ""
     recipient: str = ""
@@ -26,27 +26,28 @@ class Terms(NamedTuple):
     before: float = math.inf
     exact: bool = False
     by_words: bool = False
-    """Whether the words of a term may stand anywhere, in any order, and with other accents.
+    """Whether the words of a term may appear anywhere, in any order, and with different accents.
 
-    Only the help desk searches so. Programs discard and release what `Quarantine.search` finds, so it takes phrases.
+    Only the help desk searches this way. `Quarantine.search` matches whole phrases, because applications discard and
+    release what it finds.
     """
 
     def parts(self, term: str) -> list[str]:
-        """Return the texts that must all be found for one of the terms. An empty term has none."""
+        """Split a term into the strings that must all be found. An empty term has none."""
         if self.by_words:
             return [original_of(word) for word in words_of(term)]
         return [term] if term else []
 
     def fold(self, text: str) -> str:
-        """Return a part of a term, or a text of a message, as the two are compared."""
+        """Normalize part of a term, or text from a message, for comparison."""
         return fold_name(text) if self.by_words else fold(text)
 
     def is_in_time(self, captured: int) -> bool:
-        """Say whether a message that was captured at this time can be found."""
+        """Return whether a capture time is within the time range of the search."""
         return self.since <= captured < self.before
 
     def found_recipients(self, envelope: Envelope, from_header: str, subject: str) -> list[int]:
-        """Return the numbers of the recipients for whom a message is found. There are none if it is not found."""
+        """Return the numbers of the recipients for which a message matches, or an empty list if it does not match."""
         senders = sender_spellings(envelope, from_header) if self.sender or self.address else []
         if not all(self._is_among(part, senders) for part in self.parts(self.sender)):
             return []
@@ -61,7 +62,7 @@ class Terms(NamedTuple):
         ]
 
     def _is_among(self, term: str, spellings: Iterable[str]) -> bool:
-        if self.exact:  # `fold` would take faß.example for fass.example, which is another domain.
+        if self.exact:  # `fold` would confuse faß.example with fass.example, a different domain.
             return _lower(term) in map(_lower, spellings)
         folded = self.fold(term)
         return any(folded in self.fold(each) for each in spellings)
@@ -70,7 +71,7 @@ class Terms(NamedTuple):
 def to_terms(
     sender: str, recipient: str, address: str, subject: str, since: float, before: float | None, exact: bool
 ) -> Terms:
-    """Return the terms for the arguments of `Quarantine.search`. Raises `Rejected` for one that is invalid."""
+    """Convert the arguments of `Quarantine.search` to `Terms`. Raises `Rejected` if one is invalid."""
     texts: dict[str, object] = {"sender": sender, "recipient": recipient, "address": address, "subject": subject}
     for name, text in texts.items():
         if not isinstance(text, str) or (text and not fold(text)):  # A blank term would find every message.
@@ -84,19 +85,19 @@ def to_terms(
 
 
 def sender_spellings(envelope: Envelope, from_header: str) -> list[str]:
-    """Return the texts by which a sender is found: the From header, and the addresses in it and in the envelope."""
+    """Return a sender's searchable strings: the From header, and the addresses in it and in the envelope."""
     addresses = [_text(envelope.sender), *(word for word in _AROUND_ADDRESS.split(from_header) if "@" in word)]
     return [from_header, *(spelling for address in addresses for spelling in forms_of(address))]
 
 
 def recipient_spellings(recipient: Recipient) -> list[str]:
-    """Return the texts by which a recipient is found, also those of the address before aliases were expanded."""
+    """Return a recipient's searchable strings, including those of the address before alias expansion."""
     addresses = (recipient.address, original_address(recipient.orcpt))
     return [spelling for address in addresses if address for spelling in forms_of(_text(address))]
 
 
 def original_address(orcpt: str) -> bytes:
-    """Return the address in an ORCPT parameter, which is empty without one."""
+    """Return the address in an ORCPT parameter, or empty bytes if there is none."""
     xtext = orcpt.partition(";")[2].encode()
     return re.sub(rb"\+([0-9A-F]{2})", lambda found: bytes([int(found[1], 16)]), xtext)
 

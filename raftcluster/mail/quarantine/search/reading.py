@@ -1,4 +1,4 @@
-"""What a search reads of held messages: their records on the tick thread, and their headers on the caller's."""
+"""Reads held messages for a search: their records on the tick thread, and their headers on the caller's thread."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from raftcluster.mail.text import cut
 OpenMessage = Callable[[str], BinaryIO]
 
 END: Final = b"\xff" * (ID_BYTES + 1)
-"""This key comes after every id."""
+"""A key that sorts after every id."""
 STATE_ROWS: Final = 1_000
-"""One read on the tick thread takes this many rows of the table of states, which are small."""
+"""Number of rows of the `states` table per read on the tick thread. These rows are small."""
 _RECORDS: Final = 100
-"""One read on the tick thread takes this many records, unless they reach `_RECORD_BYTES` before."""
+"""Maximum number of records per read on the tick thread. A read ends earlier if it reaches `_RECORD_BYTES`."""
 _RECORD_BYTES: Final = MIB // 4
 
 
 class MessageState(NamedTuple):
-    """A row of the table of states. Times are cluster time in milliseconds."""
+    """A row of the `states` table. Times are cluster time in milliseconds."""
 
     captured: int
     expires: int
@@ -54,28 +54,28 @@ class MessageState(NamedTuple):
 
 
 class SearchStep(NamedTuple):
-    """The messages in a range of ids that may fit a search."""
+    """The messages in a range of ids that may match a search."""
 
     ids: list[bytes]
-    """They are in descending order."""
+    """The candidates' ids, in descending order."""
     start: bytes
-    """The range begins at this id. It is empty if no message is older."""
+    """The id at which the range starts. Empty if there is no older message."""
 
 
 class Heading(NamedTuple):
-    """The fields by which a person knows a message."""
+    """The header fields by which a person recognizes a message."""
 
     from_header: str
     subject: str
 
 
 def read_states(host: Host, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the last `STATE_ROWS` ids from `start` to before `stop` with their packed states, the last one first."""
+    """Return the last `STATE_ROWS` ids in [`start`, `stop`) with their packed states, in descending order."""
     return host.query(NAME, lambda tables, now: scan_back(tables, STATES, start, stop, STATE_ROWS))
 
 
 def read_records(host: Host, ids: Sequence[bytes]) -> Iterator[tuple[bytes, HeldMessage | None]]:
-    """Yield each id with its record, or with None if the message is not held any more."""
+    """Yield each id with its record, or with None if the message is no longer held."""
     position = 0
     while position < len(ids):
         records = host.query(NAME, partial(_read_records, ids[position : position + _RECORDS]))
@@ -92,10 +92,10 @@ def read_next_to_expire(tables: ReadTables) -> MessageState | None:
 
 
 def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes, bool]:
-    """Pass over up to `STATE_ROWS` messages after the id `after` that were captured before `since`.
+    """Skip up to `STATE_ROWS` messages after the id `after` that were captured before `since`.
 
-    Returns the last id that was passed over, and whether a later message or the end was reached. No record is read.
-    The time in an id cannot stand in for that of the capture: it is days older if Postfix had to try again.
+    Returns the last id that was skipped, and whether a later message or the end was reached. No record is read. An id's
+    timestamp is no substitute for the capture time: it can be days older if Postfix had to retry.
     """
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=STATE_ROWS)
     for ident, row in rows:
@@ -123,14 +123,15 @@ def read_beginning(open_message: OpenMessage | None, content: Content) -> bytes 
 
 
 def has_whole_header(beginning: bytes, content: Content) -> bool:
-    """Say whether the beginning of a message has all of its header."""
+    """Return whether `beginning` contains the message's entire header."""
     return len(beginning) == content.size or header_end(beginning) < len(beginning)
 
 
 def read_heading(beginning: bytes | None, content: Content) -> Heading:
     """Return the From header and the subject of a message.
 
-    Without the message, the subject is still known if a node has taken the mail itself: it has made that the reason.
+    Even without the message, the subject is known if a node received the mail itself, because the node stores the
+    subject as the reason.
     """
     if beginning is None:
         return Heading("", content.reason if is_kept_by_node(content) else "")
@@ -141,7 +142,7 @@ def read_heading(beginning: bytes | None, content: Content) -> Heading:
 
 
 def is_kept_by_node(content: Content) -> bool:
-    """Say whether the message came by `serve --quarantine`, and not from an embedding program."""
+    """Return whether the message arrived through `serve --quarantine` rather than from an embedding application."""
     return content.reference == content.id.hex()
 
 

@@ -1,7 +1,7 @@
 """The search for held messages, newest first.
 
-Whatever is returned has just been read from its record and its header. A call works for a limited time, and then says
-where the next one goes on. The `index`, where a host has one, tells it which messages it need not read.
+Every result is freshly read from its record and its header. A call works for a limited time, and then returns a cursor
+for the next call. If the host has an `index`, it tells the search which messages to skip.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
 
 INDEX_FOLDER: Final = "quarantine-index"
-"""The index is in this folder of the data directory."""
+"""The folder of the index in the data directory."""
 QUARANTINE_SEARCH_SECONDS: Final = 0.8
-"""After this long, a search returns what it has found so far."""
+"""Time after which a search returns what it has found so far."""
 _PAGE_BYTES: Final = MIB // 2
-"""A page ends at this size, so that it fits a frame."""
+"""Size at which a page ends, so that it fits in a frame."""
 
 
 class FoundMessage(NamedTuple):
-    """A message that a search has found. It has the fields of `MessageSummary`, and what its header says.
+    """A search result: the fields of `MessageSummary`, plus information from the message's header.
 
-    The sender has written the texts, so escape them before you show them. Times are cluster time in milliseconds.
+    The strings come from the sender, so escape them before you display them. Times are cluster time in milliseconds.
     """
 
     id: str
@@ -55,24 +55,24 @@ class FoundMessage(NamedTuple):
     expires: int
     node: str
     sender: bytes
-    """The sender of the envelope."""
+    """The envelope sender."""
     first: bytes
-    """The address of the first recipient for whom the message was found."""
+    """The address of the first matching recipient."""
     recipients: int
     delivered: int
-    """The number of recipients that have it."""
+    """The number of recipients to which the message was delivered."""
     size: int
     reason: str
-    """The reason that was given to `capture`. With `serve --quarantine`, that is the subject."""
+    """The reason that was passed to `capture`. With `serve --quarantine`, it is the subject."""
     numbers: list[int]
-    """The numbers of the recipients for whom the message was found. They are all, unless the search names some."""
+    """The numbers of the matching recipients. All recipients match unless the search names some."""
     from_header: str
     """The From header as a mail client shows it. It is empty if this host cannot read the message."""
     subject: str
     why: str
-    """Why it is held: the gravest field that a filter has written, or else the reason of an embedding program."""
+    """Why the message is held: the most severe field written by a filter, or else the application's reason."""
     malware: bool | None
-    """Whether a filter calls it malware, or None if that is not known. `Quarantine.is_malware` always knows."""
+    """Whether a filter flagged the message as malware, or None if unknown. `Quarantine.is_malware` is definitive."""
 
 
 class SearchPage(NamedTuple):
@@ -80,15 +80,15 @@ class SearchPage(NamedTuple):
 
     messages: list[FoundMessage]
     next: str
-    """The cursor at which the search goes on. Only when it is empty have all messages been searched."""
+    """The cursor for the next page. The search has covered all messages only when it is empty."""
     progress: float
-    """The share of the search that is done, from 0 to 1. It is measured by the time that the messages span."""
+    """The share of the search that is done, from 0 to 1, measured by the time span of the messages."""
     unread: int
-    """This many messages were passed over although their From header or subject may fit: this host cannot read them."""
+    """Number of messages skipped because this host cannot read them, though their From header or subject may match."""
 
 
 class Search:
-    """One call of `Quarantine.search`. Any thread but the tick thread may use it."""
+    """The state of one call to `Quarantine.search`. May be used from any thread except the tick thread."""
 
     def __init__(self, host: Host, open_message: OpenMessage | None, index: SearchIndex | None, terms: Terms) -> None:
         self._host = host
@@ -100,7 +100,7 @@ class Search:
         self._unread = 0
 
     def page(self, stop: bytes, limit: int, consistency: Consistency) -> SearchPage:
-        """Return up to `limit` of the messages whose ids come before `stop`."""
+        """Return up to `limit` matching messages whose ids come before `stop`."""
         span = self._host.query(NAME, _read_span, consistency=consistency)
         end = time.monotonic() + QUARANTINE_SEARCH_SECONDS
         for position in self._examine(stop):
@@ -111,7 +111,7 @@ class Search:
         return SearchPage(self._found, "", 1.0, self._unread)
 
     def _examine(self, stop: bytes) -> Iterator[bytes]:
-        """Examine the messages before `stop`, and yield again and again the id down to which that is done."""
+        """Examine the messages before `stop` in descending order, yielding the id reached so far."""
         complete = self._index if self._index and self._index.catch_up() else None
         while stop:
             step = complete.step(self._terms, stop) if complete else None
@@ -126,7 +126,7 @@ class Search:
             yield stop
 
     def _walk(self, stop: bytes) -> SearchStep:
-        """Go through the next ids themselves, and leave out those that are known not to fit."""
+        """Scan the next ids directly in the tables, and skip those that are known not to match."""
         rows = read_states(self._host, b"", stop)
         start = rows[-1][0] if len(rows) == STATE_ROWS else b""
         ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
@@ -138,7 +138,7 @@ class Search:
         envelope = message.envelope
         terms = self._terms
         for_recipient = terms._replace(sender="", address="", subject="")
-        if not for_recipient.found_recipients(envelope, "", ""):  # The header need not be read then.
+        if not for_recipient.found_recipients(envelope, "", ""):  # No need to read the header.
             return
         beginning = read_beginning(self._open, content)
         heading = read_heading(beginning, content)
@@ -151,7 +151,7 @@ class Search:
         self._size += len(codec.pack(list(found)))
 
     def _could_fit(self, message: HeldMessage) -> bool:
-        """Say whether a message that was not found without its header might have been found with it."""
+        """Return whether a message that did not match without its header might have matched with it."""
         content = message.content
         subject = self._terms.subject if is_kept_by_node(content) else ""
         known = self._terms._replace(sender="", address="", subject=subject)
@@ -159,7 +159,7 @@ class Search:
 
 
 def describe(message: HeldMessage, open_message: OpenMessage | None) -> FoundMessage:
-    """Return a message as a search without terms finds it."""
+    """Return a message as a search without terms would report it."""
     beginning = read_beginning(open_message, message.content)
     numbers = Terms().found_recipients(message.envelope, "", "")
     return _described(message, beginning, read_heading(beginning, message.content), numbers)
@@ -190,7 +190,7 @@ def _described(message: HeldMessage, beginning: bytes | None, heading: Heading, 
 
 
 def _read_span(tables: ReadTables, now: int) -> list[bytes]:
-    """Return the first and the last id, or nothing if no message is held."""
+    """Return the first and the last id, or an empty list if no message is held."""
     return [ident for ident, _ in (*tables.scan(STATES, limit=1), *scan_back(tables, STATES, b"", END, 1))]
 
 

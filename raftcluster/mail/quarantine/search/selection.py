@@ -1,7 +1,8 @@
-"""Which messages and recipients a discard or a release of many takes.
+"""Selection of the messages and recipients for a bulk discard or release.
 
-A search is generous, because a person looks at what it finds. Here nobody looks at each message, so only whole
-addresses and whole domains of the envelope count. The From header and ORCPT do not: the client chooses them freely.
+A search is lenient, because a person reviews its results. Nobody reviews each message of a selection, so only whole
+addresses and whole domains in the envelope count. The From header and ORCPT do not, since the client can set them
+freely.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ NULL_SENDER: Final = "<>"
 
 
 class SelectedMessage(NamedTuple):
-    """A message that `Quarantine.select` has found."""
+    """A message found by `Quarantine.select`."""
 
     id: str
     waiting: int
-    """The number of selected recipients that do not have it yet."""
+    """The number of selected recipients that do not have the message yet."""
     others: int
-    """The number of other recipients that do not have it yet. A discard would take it from them, too."""
+    """The number of other recipients that do not have the message yet. They would lose it in a discard, too."""
     malware: bool | None
-    """Whether a filter calls it malware, or None if that is not known."""
+    """Whether a filter flagged the message as malware, or None if unknown."""
 
 
 class SelectionPage(NamedTuple):
@@ -35,27 +36,27 @@ class SelectionPage(NamedTuple):
 
     messages: list[SelectedMessage]
     next: str
-    """The cursor at which the selection goes on. It is empty at the end; a page may be empty before that."""
+    """The cursor for the next page. Empty on the last page; earlier pages may have no messages."""
 
 
 class ReleaseOutcome(NamedTuple):
-    """What `Quarantine.release_many` has done for one recipient."""
+    """The outcome of `Quarantine.release_many` for one recipient."""
 
     id: str
     number: int
     """The recipient's number, or 0 if the message is not held."""
     address: bytes
     outcome: str
-    """It is `delivered`, `malware` if it was left out for that reason, `failed`, or `unknown`."""
+    """One of `delivered`, `malware` (skipped for that reason), `failed` and `unknown`."""
     detail: str
     """The SMTP server's answer, or the error."""
 
 
 class AddressPattern:
-    """A whole address, a whole domain as `@example.org`, or the null sender `<>`. An empty pattern fits all."""
+    """A whole address, a whole domain as `@example.org`, or the null sender `<>`. An empty pattern matches all."""
 
     def __init__(self, given: str, name: str) -> None:
-        """Raise `Rejected`, which names the parameter `name`, if `given` is anything else."""
+        """Parse `given`. If it is not a valid pattern, raise `Rejected`, naming the parameter `name`."""
         if type(given) is not str:
             raise invalid(name, given, "give the address as text")
         is_address = "@" in given and not given.endswith("@") and "*" not in given
@@ -63,10 +64,10 @@ class AddressPattern:
             raise invalid(name, given, "give a whole address, or a whole domain as @example.org; a part is not enough")
         self._text = given.lower()
         self.search_term = "" if given == NULL_SENDER else given
-        """A search for this finds at least all that fits."""
+        """A search term that finds a superset of what the pattern matches."""
 
     def fits(self, address: bytes) -> bool:
-        """Return True if the pattern takes this address. Case does not matter."""
+        """Return True if the pattern matches this address, ignoring case."""
         text = address.decode("utf-8", "backslashreplace").lower() or NULL_SENDER
         return text.endswith(self._text) if self._text.startswith("@") else self._text in ("", text)
 
@@ -74,7 +75,7 @@ class AddressPattern:
 def read_selected(
     found: Sequence[FoundMessage], sender: AddressPattern, recipient: AddressPattern, tables: ReadTables, now: int
 ) -> list[SelectedMessage]:
-    """Return those of the found messages that the patterns take, and that are still held."""
+    """Return those `found` messages that match both patterns and are still held."""
     selected = []
     for each in found:
         with suppress(UnknownMessage):
