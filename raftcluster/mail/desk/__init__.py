@@ -1,1 +1,1 @@
-"""The help desk: a page on which staff find waiting and held mail, and let it through. Begin with `desk`."""
+"""The help desk: a web page on which staff find waiting and held mail, and let it through. Start with `desk`."""

@@ -1,4 +1,4 @@
-"""Decides whether the sender and the recipient of a greylisted mail have the words of a search."""
+"""Matching of search words against the sender and the recipient of greylisted mail."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from raftcluster.mail.greylist.machine.rules import Triplet, normal_sender, to_b
 from raftcluster.mail.greylist.machine.selection import Selection
 
 _SAMPLE_BYTES: Final = 16_384
-"""This much of a block of the mail log shows which part of a search is the rarest."""
+"""Size of the sample of a mail log block that is used to find the rarest part of a search."""
 _VERBATIM: Final = re.compile(rb"[0-9a-z._-]+")
-"""These characters of an address are the same in its record and in a line of the mail log."""
+"""Matches the address characters that are written identically in a record and in a mail log line."""
 _LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?>(?:\\.[^"\\]*+)*))')
 
 
 class AddressSearch(Selection):
-    """Selects the records that have each word of a text in their sender or their recipient.
+    """Selects the records whose sender or recipient contains each word of a search string.
 
-    `raftcluster.mail.address_matching` has the forms of an address in which a word is found.
+    `raftcluster.mail.address_matching` defines the forms of an address in which a word is looked for.
     """
 
     def __init__(self, text: str) -> None:
@@ -32,7 +32,7 @@ class AddressSearch(Selection):
         self.hint = self._words[0].hint.pattern
 
     def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Return the rows that have all words, and those that are not in ASCII, whose case needs decoding."""
+        """Prefilter rows: keep those with all words, and non-ASCII rows, which must be decoded to ignore case."""
         start = FRESH.size
         for word in self._words:
             search = word.hint.search
@@ -44,19 +44,19 @@ class AddressSearch(Selection):
         return triplet is not None and self._is_among(triplet.sender, triplet.recipient)
 
     def is_logged_match(self, sender: str, triplet: Triplet) -> bool:
-        """Say whether a logged mail matches. Its triplet may have lost a part of a `sender` that was rewritten."""
+        """Return whether a logged mail matches. Its triplet may lack part of a rewritten `sender`, so both count."""
         return self._is_among(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
 
     def _is_among(self, *addresses: bytes) -> bool:
-        """Say whether each word is in one of these addresses."""
+        """Return whether each word occurs in one of these addresses."""
         forms = "\n".join(fold(form) for address in addresses for form in forms_of(_text(address)))
         return all(word.is_in(forms) for word in self._words)
 
     def candidate_lines(self, block: bytes) -> Iterator[tuple[int, bytes]]:
-        """Yield the lines in a block of the mail log that may match, each with its offset, the last one first."""
+        """Yield (offset, line) for the lines in a mail log block that may match, last line first."""
         lowered = block.lower()
         sample = lowered[:_SAMPLE_BYTES]
-        # Nearly every line has the site's own domain, for example, so only the rarest word is looked for.
+        # Scan only for the rarest word: nearly every line contains the site's own domain, for example.
         choices = [word.rarest_pieces(sample) for word in self._words]
         pieces = min(choices, key=lambda choice: sum(map(sample.count, choice)))
         spans = {span for piece in pieces for span in _lines_with(piece, lowered)}
@@ -73,7 +73,7 @@ class _Word:
         self._forms = set[str]()
         for spelling in {*spellings_of(word), *spellings_of(original_of(word))}:
             self._forms.add(fold(_text(to_bytes(spelling))))
-            if normal := normal_sender(spelling):  # Records have a sender without its numbers and tags.
+            if normal := normal_sender(spelling):  # Records store the sender without numbers and tags.
                 self._forms.add(fold(_text(normal)))
         self.hint = re.compile("|".join(map(_record_pattern, self._forms)).encode())
         self._pieces = [_logged_pieces(form) for form in self._forms]
@@ -82,16 +82,16 @@ class _Word:
         return any(form in folded for form in self._forms)
 
     def may_be_in(self, logged: bytes) -> bool:
-        """Say whether this text of the mail log, in lower case, has all pieces of one of the word's forms."""
+        """Return whether this lowercase mail log text contains all pieces of one of the word's forms."""
         return any(all(map(logged.count, pieces)) for pieces in self._pieces)
 
     def rarest_pieces(self, sample: bytes) -> set[bytes]:
-        """Return the piece of each form that is rarest in `sample`. A line that has the word has one of them."""
+        """Return each form's rarest piece in `sample`. Any line that contains the word contains one of them."""
         return {min(pieces, key=sample.count) for pieces in self._pieces}
 
 
 def _record_pattern(form: str) -> str:
-    """Return an expression that a packed record matches if one of its addresses may have this form of a word."""
+    """Return a regex that matches a packed record if one of its addresses may contain this form of a word."""
     user, at, domain = map(re.escape, form.partition("@"))
     if not at:
         return user
@@ -99,7 +99,7 @@ def _record_pattern(form: str) -> str:
 
 
 def _logged_pieces(form: str) -> list[bytes]:
-    """Return what a line of the mail log contains if an address in it has this form of a word, the longest first."""
+    """Return the substrings that a log line must have if an address in it contains `form`, longest first."""
     pieces = _VERBATIM.findall(form.encode())
     if not form.isascii():
         pieces.append(b"\\u")  # JSON escapes such characters.
@@ -107,7 +107,7 @@ def _logged_pieces(form: str) -> list[bytes]:
 
 
 def _lines_with(piece: bytes, block: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the beginning and the end of each line that contains `piece`."""
+    """Yield the start and end offsets of each line that contains `piece`."""
     end = 0
     while (found := block.find(piece, end)) >= 0:
         end = block.index(b"\n", found)

@@ -1,4 +1,4 @@
-"""What the answers about waiting mail and about held mail have in common."""
+"""Definitions shared by the help desk's answers about waiting mail and about held mail."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 
 DESK_CHANGE_SECONDS: Final = 10.0
-"""The change that a button makes has this deadline, which outlasts an election."""
+"""Timeout for a change triggered by a button. Long enough to outlast an election."""
 
 ASK_ADMINISTRATOR: Final = "Ask the mail administrator."
 
@@ -16,4 +16,4 @@ Row = dict[str, Value]
 
 
 class Declined(Rejected):
-    """A refusal that is worded for the help desk already."""
+    """A rejection whose message is already worded for help desk staff."""

@@ -1,9 +1,9 @@
 """The help desk: find waiting and held mail, let it through, and release it.
 
-All its texts are for people who do not run the cluster. Greylist records and envelopes are replicated, so the node
-searches its own tables for the mail of all hosts. What has become of deferred mail is in the members' mail logs
-(`mail_search`). A search goes in steps that take turns with checks. Changes name a record, never an address: the desk
-acts only on mail that has arrived.
+All its messages are written for people who do not run the cluster. Greylist records and envelopes are replicated, so
+the node searches its own tables for the mail of all hosts. What happened to deferred mail is in the members' mail logs
+(`mail_search`). A search runs in steps that are interleaved with checks. Changes refer to a record, never to an
+address, so the desk can act only on mail that has arrived.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader
 
 DESK_REQUESTS: Final = 8
-"""The help desk serves this many requests at once, each on its own thread."""
+"""Maximum number of concurrent help desk requests. Each runs on its own thread."""
 DESK_ROWS: Final = 100
-"""A search pauses when it has found this many rows."""
+"""Number of rows after which a search pauses."""
 DESK_SEARCH_SECONDS: Final = 1.0
-"""One request searches for this long. The page continues the search with its next request."""
+"""Search time per request. The page continues the search with its next request."""
 DESK_SEARCH_SHARE: Final = 0.2
-"""All searches of the tables together may take this share of the time. The rest is for checks."""
+"""Maximum share of the time for all table searches combined. The rest is left for checks."""
 DESK_SMALL_RECORDS: Final = 50_000
-"""A greylist of up to this many records is scanned within a second, so the rows from the logs wait for that scan."""
+"""Largest greylist that is scanned within a second, so that the rows from the logs can wait for that scan."""
 
 
 log = logging.getLogger("raftcluster.web")
@@ -71,26 +71,26 @@ _WORDS: Final[dict[type[RaftclusterError], str]] = {
     OutcomeUnknown: "It is not certain whether this has worked. Search again in two minutes before you repeat it.",
     RaftclusterError: f"This server cannot do that. {ASK_ADMINISTRATOR}",
 }
-"""The first class that fits an error gives its text. The error itself is logged, for the administrator."""
+"""User-facing message by error class; the first match wins. The error itself is logged for the administrator."""
 
 
 class _Part(NamedTuple):
-    """What one step of a search has found."""
+    """The result of one step of a search."""
 
     rows: list[Row]
     next: str
-    """The position at which the search goes on. It is empty at the end."""
+    """The position at which the search continues. Empty when it is finished."""
     progress: float
     """The share of the search that is done, from 0 to 1."""
     unread: int = 0
-    """This many held mails may fit, but this host cannot read their headers."""
+    """Number of held messages that may match, but whose headers this host cannot read."""
 
 
 class Desk:
-    """Answers the requests of the help desk's page.
+    """Handles the requests of the help desk's web page.
 
-    Each of `calls` gets the name of the token's holder, and runs on a thread of its own. The web server's event loop
-    calls `answer`.
+    Each function in `calls` receives the name of the token's holder, and runs on its own thread. `answer` is called
+    from the web server's event loop.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class Desk:
         }
 
     async def answer(self, name: str, author: str, body: bytes) -> str:
-        """Return the result of a call, as JSON. `body` has its arguments. Raises `Rejected` or `Unavailable`."""
+        """Run a call with the arguments in `body`, and return JSON. Raises `Rejected` or `Unavailable`."""
         try:
             arguments = json.loads(body)
             inspect.signature(self.calls[name]).bind(author, **arguments)
@@ -139,7 +139,7 @@ class Desk:
             self._running -= 1
 
     def _search(self, step: Callable[[str], _Part], after: str) -> _Part:
-        """Make steps until the time of one request is over or there are enough rows, and return all they found."""
+        """Run steps until the search ends, the request's time is up or there are enough rows, and merge the results."""
         mails = list[Row]()
         unread = 0
         end = time.monotonic() + DESK_SEARCH_SECONDS
@@ -155,7 +155,7 @@ class Desk:
                 return _Part(mails, after, part.progress, unread)
 
     def _to_answer(self, part: _Part) -> Row:
-        """Return some `mails`, the `after` for the `next` call, the `progress`, and what was not searched."""
+        """Build the response: the `mails`, the `next` cursor, the `progress`, and what was not searched."""
         warning = "" if has_leader(self._status()) else "This server is cut off, so the latest mail is missing."
         return {
             "mails": part.rows,
@@ -169,7 +169,7 @@ class Desk:
     # --- Waiting mail
 
     def _waiting(self, author: str, address: str, after: str = "") -> Row:
-        """Search the mail that has had to wait. A row replaces any earlier one with the same `mail`."""
+        """Search the mail that was deferred by greylisting. A row replaces any earlier one with the same `mail`."""
         text = _typed_address(address)
         if _is_too_short(text):
             raise Declined("Waiting mail was not searched. Type an address, or at least three characters of one.")
@@ -212,7 +212,7 @@ class Desk:
     def _waiting_part(self, search: MailSearch, after: str) -> _Part:
         page = self._greylist.records.page(after=after, selection=search.words)
         rows = search.add_records(self._waiting_mail.find([key for key, _ in page["rows"]]).values())
-        # The keys are hashes, so the first two bytes of one tell how far the scan has come.
+        # The keys are hashes, so a key's first two bytes show how far the scan has progressed.
         return _Part(rows, page["next"], int(page["next"][:4], 16) / 0x10000 if page["next"] else 1.0)
 
     # --- Held mail
@@ -225,7 +225,7 @@ class Desk:
         return self._to_answer(self._search(partial(self._held_part, terms._replace(by_words=True)), after))
 
     def _held_part(self, terms: Terms, after: str) -> _Part:
-        # The search by words is no part of the public API.
+        # Searching by words is not part of the public API.
         page = self._quarantine._search(terms, after, QUARANTINE_PAGE, "local")  # noqa: SLF001
         rows = list[Row]()
         for message in page.messages:
@@ -257,18 +257,18 @@ class Desk:
 
 
 def _typed_address(text: str) -> str:
-    """Return what is searched for: the typed words or address, without a name before it and without its extension."""
+    """Normalize typed input for a search: strip an address's display name and its extension."""
     text = text.strip()
     if text.endswith(">") and "@" in text:
         text = text.rpartition("<")[2].removesuffix(">").strip() or text
     if len(text) > _TERM_CHARACTERS:
         raise Declined("Type only an address, or a few words of a name.")
-    # In an address that SRS or a mailing service has made, a plus sign may be a part of its code.
+    # In an address generated by SRS or a mailing service, a plus sign may be part of the encoding.
     return text if "=" in text else _EXTENSION.sub("", text)
 
 
 def _is_too_short(text: str) -> bool:
-    """Say whether nearly every address has this text. In Chinese, Japanese and Korean, one character can be a name."""
+    """Return whether `text` is so short that nearly every address matches. A single CJK character can be a name."""
     characters = "".join(words_of(text))
     return len(characters) < 3 and "W" not in map(unicodedata.east_asian_width, characters)
 

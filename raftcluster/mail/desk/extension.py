@@ -1,4 +1,4 @@
-"""The help desk as an extension of the node: it adds its view and its addresses to the web server."""
+"""The help desk as an extension of the node: adds its view and its routes to the web server."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftcluster.mail.quarantine.extension import QuarantineExtension
 
 
 class DeskExtension(Extension):
-    """Searches the greylist and the quarantine for the holders of a help desk's token."""
+    """Lets the holders of a help desk token search the greylist and the quarantine."""
 
     name = "desk"
 

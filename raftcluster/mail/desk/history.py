@@ -1,8 +1,8 @@
-"""Works out what has become of the deferred mail of one sender to one recipient. This module is pure.
+"""Reconstructs what happened to the deferred mail from one sender to one recipient. This module is pure.
 
-The mail logs have the attempts, and the report's rule joins them into mails (`maillog.waits`). The records only say
-what still waits, which matters where a log is missing or too short: a waiting record adds its deferral, and a record
-that waits no longer keeps the desk from saying that its mail never came back.
+The mail logs contain the attempts, which are grouped into mails by the same rule as in the report (`maillog.waits`).
+The records only show what is still waiting, which matters if a log is missing or too short: a waiting record
+contributes its deferral, and a record that no longer waits keeps the desk from claiming that its mail never came back.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from raftcluster.mail.maillog.entry import REJECTED, MailLogEntry
 from raftcluster.mail.maillog.waits import DEFERRALS, SILENCE_SECONDS, MailWait, OpenWaits
 
 _CLOCK_MARGIN_SECONDS: Final = 2.0
-"""A record has the cluster's time and an entry that of its host, so the times of one attempt may differ this much."""
+"""Tolerance between the two timestamps of one attempt: records use cluster time, and log entries the host's clock."""
 
 
 class FoundRecord(NamedTuple):
-    """A record that has not expired."""
+    """A greylist record that has not expired."""
 
     triplet: Triplet
     record: Record
     has_passed: bool
-    """True if its last attempt has passed."""
+    """True if the record's last attempt passed."""
 
     def last_attempt(self) -> MailLogEntry:
-        """Return the entry that a mail log would have if the last attempt was deferred."""
+        """Return the entry that a mail log would contain if the last attempt had been deferred."""
         network, sender, recipient = (part.decode("utf-8", "surrogateescape") for part in self.triplet)
         reason = "early" if self.record.first < self.record.last else "new"
         client = network.partition("/")[0]
         return MailLogEntry(self.record.last / 1000, REJECTED, client, "", sender, recipient, reason=reason)
 
     def may_have_counted(self, entry: MailLogEntry) -> bool:
-        """Say whether an attempt fits this record, even if the clock of its host is hours off."""
+        """Return whether a logged attempt may belong to this record, even if its host's clock is hours off."""
         return abs(self.record.last / 1000 - entry.time) < SILENCE_SECONDS and self.has_client(entry.client)
 
     def has_client(self, client: str) -> bool:
@@ -52,32 +52,32 @@ class FoundRecord(NamedTuple):
 
 
 class DeferredMail(NamedTuple):
-    """A mail that has had to wait."""
+    """A mail that greylisting has deferred."""
 
     deferral: MailLogEntry
     """The last attempt that was deferred."""
     attempts: int
-    """The number of its deferrals."""
+    """The number of times that the mail was deferred."""
     passed: float = 0.0
-    """The time at which it has passed, or 0."""
+    """When the mail passed, or 0."""
     waiting: FoundRecord | None = None
-    """The record under which it still waits."""
+    """The record under which the mail is still waiting."""
     has_other_pass: bool = False
     """True if mail with this envelope has since passed from another client. That may have been its retry."""
     is_fully_logged: bool = True
-    """True if the logs of all hosts reach back to its last deferral."""
+    """True if the logs of all hosts reach back to the mail's last deferral."""
 
 
 class History:
-    """What a search has found about one envelope."""
+    """The log entries and records that a search has found for one envelope."""
 
     def __init__(self) -> None:
         self.entries: list[MailLogEntry] = []
         self.records: dict[bytes, FoundRecord | None] = {}
-        """The records by their keys. None stands for one that was looked up in vain."""
+        """The records by key. None means that a lookup found nothing."""
 
     def mails(self, logged_since: float) -> Iterator[DeferredMail]:
-        """Yield the mails that have had to wait. From `logged_since` on, no host's log is missing."""
+        """Yield the deferred mails. `logged_since` is the time from which the logs of all hosts are complete."""
         self.entries.sort(key=_order)
         is_logged = {found: self._is_logged(found) for found in self.records.values() if found}
         passed_records = [found for found in is_logged if found.has_passed]
@@ -101,7 +101,7 @@ class History:
             has_ended = any(
                 _ends_wait(found, last, waiting, is_logged=is_logged[found])
                 for found in passed_records
-                # A record has only its latest pass. Complete logs show whether there was one in time.
+                # A record stores only its latest pass. Complete logs show whether there was one in time.
                 if next_pass or not is_fully_logged or found.record.last / 1000 < end
             )
             if not has_ended:
@@ -110,9 +110,9 @@ class History:
                 yield mail._replace(passed=next_pass)
 
     def _linked_retry(self, deferral: MailLogEntry, passed_records: list[FoundRecord]) -> float:
-        """Return when a retry has passed that only the records link to `deferral`, as by SPF, or else infinity.
+        """Return the time of a passed retry that only the records link to `deferral`, as with SPF, or else infinity.
 
-        The record of such a retry has taken over the time of the first attempt.
+        The record of such a retry inherits the time of the first attempt.
         """
         firsts = {found.record.first for found in passed_records if found.has_client(deferral.client)}
         linked = [found for found in passed_records if found.record.first in firsts]
@@ -122,7 +122,7 @@ class History:
         return next((each.time for each in passes if any(found.has_client(each.client) for found in linked)), math.inf)
 
     def _is_logged(self, found: FoundRecord) -> bool:
-        """Say whether the logs have the record's last attempt, or a later one from its network."""
+        """Return whether the logs contain the record's last attempt, or a later one from its network."""
         since = found.record.last / 1000 - _CLOCK_MARGIN_SECONDS
         start = bisect_left(self.entries, (since, 0), key=_order)
         return any(found.has_client(entry.client) for entry in self.entries[start:])
@@ -144,15 +144,15 @@ def _deferrals_by_wait(entries: list[MailLogEntry]) -> dict[MailWait, list[MailL
 
 
 def _ends_wait(passed: FoundRecord, deferral: MailLogEntry, waiting: FoundRecord | None, *, is_logged: bool) -> bool:
-    """Say whether the record of a pass shows that a deferred mail waits no longer. `waiting` is the mail's record."""
+    """Return whether the `passed` record shows that a deferred mail no longer waits. `waiting` is the mail's record."""
     record = passed.record
     first = record.first / 1000
     if record.last / 1000 < deferral.time - _CLOCK_MARGIN_SECONDS:
         return False
     if passed.has_client(deferral.client) and first <= deferral.time + _CLOCK_MARGIN_SECONDS:
         return True
-    # A retry that the greylist recognises from another network takes over the time of the first attempt.
+    # A retry that the greylist recognizes from another network inherits the time of the first attempt.
     if waiting and record.first == waiting.record.first:
         return True
-    # Any other retry has had a wait of its own.
+    # Any other retry went through its own wait.
     return not is_logged and count_deferrals(record) > 0 and abs(first - deferral.time) < SILENCE_SECONDS

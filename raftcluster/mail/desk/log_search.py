@@ -16,37 +16,37 @@ from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
 from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, parse, sequence_of, time_of
 
 DESK_LOG_SECONDS: Final = 0.4
-"""A member searches its mail log for this long before it answers."""
+"""How long a member searches its mail log before it answers."""
 DESK_LOG_SHARE: Final = 0.5
-"""All searches of the log together may take this share of a core. A full log costs about half a second."""
+"""Maximum share of a core for all log searches combined. Searching a full log costs about half a second."""
 DESK_LOG_BYTES: Final = 48_000
-"""An answer ends when its lines have this size. That is about 150 entries, and each may cost a read of a record."""
+"""Total size of lines at which an answer ends. That is about 150 entries, each of which may cost a record lookup."""
 
 
 class LogStep(NamedTuple):
-    """What one step through a mail log has found."""
+    """The result of one step of a mail log search."""
 
     entries: list[MailLogEntry] | None
-    """The entries, newest first. A member of release 0.5 gives None."""
+    """The entries, newest first. None from a member with release 0.5."""
     keys: list[bytes]
-    """The keys of their records, which is all that release 0.5 gives and takes."""
+    """The keys of the entries' records. Release 0.5 sends and understands only these."""
     since: float
-    """The log is read back to this time. It is 0 at the end of a log that still has its very first entry."""
+    """The time back to which the log has been read. 0 at the end of a log that still has its very first entry."""
     next: LogPosition | None
-    """The search goes on before this position. It is None at the end."""
+    """The position before which the search continues. None when it is finished."""
 
 
 class LogSearch:
-    """Searches the mail log of this node. Any thread but the tick thread may use it."""
+    """Searches this node's mail log. May be used from any thread except the tick thread."""
 
     def __init__(self, maillog: MailLog, greylist: Greylist) -> None:
         self._maillog = maillog
         self._greylist = greylist
-        # A wait for these files holds up no check, so it earns no rest.
+        # Waiting for these files delays no check, so only CPU time is throttled.
         self._duty_cycle = DutyCycle(DESK_LOG_SHARE, time.thread_time)
 
     def step(self, search: AddressSearch, stop: LogPosition) -> LogStep:
-        """Search the entries before `stop` for a moment. Raises `Unavailable` if there is no log to read."""
+        """Search the entries before `stop` for a short time. Raises `Unavailable` if there is no log to read."""
         if not self._maillog.settings.enabled:
             raise Unavailable("the mail log is switched off", subject="maillog")
         try:
@@ -60,7 +60,7 @@ class LogSearch:
         entries = list[MailLogEntry]()
         keys = set[bytes]()
         size = 0
-        since = 0.0 if stop == END else time.time()  # This stands if there is nothing left to read.
+        since = 0.0 if stop == END else time.time()  # Final if there is nothing left to read.
         for begin, block in blocks_before(self._maillog.folder, stop):
             with self._duty_cycle.step():
                 for offset, line in search.candidate_lines(block):
@@ -88,7 +88,7 @@ def logged_triplet(entry: MailLogEntry, settings: Settings) -> Triplet | None:
 
 
 def _matching_key(search: AddressSearch, settings: Settings, entry: MailLogEntry) -> bytes | None:
-    """Return the key of the record for the mail in this entry, if the search selects that mail."""
+    """Return the record key for the mail in this entry, or None if the search does not match it."""
     if entry.category != GREYLISTING or (triplet := logged_triplet(entry, settings)) is None:
         return None
     return key_of(triplet.pack()) if search.is_logged_match(entry.sender, triplet) else None

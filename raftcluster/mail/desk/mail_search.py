@@ -1,8 +1,8 @@
-"""One search for mail that has had to wait. It reads the members' mail logs, newest first, and then all records.
+"""One search for deferred mail. It reads the members' mail logs, newest first, and then all records.
 
-A mail may be deferred at one host and pass at another. So an entry counts only when all logs are read back to its time,
-and the node keeps what it has found between the requests of a search. A node that does not know a search, as behind a
-load balancer, reads the logs itself and gives the same rows.
+A mail may be deferred on one host and pass on another. An entry therefore counts only once all logs have been read back
+to its time, and the node keeps the search's state between requests. A node that does not know a search, for example
+behind a load balancer, reads the logs itself and returns the same rows.
 """
 
 from __future__ import annotations
@@ -28,29 +28,29 @@ from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.mail.maillog.waits import envelope_of
 
 DESK_SEARCHES: Final = 16
-"""A node keeps this many unfinished searches. One that was dropped reads the logs again when it goes on."""
+"""Maximum number of unfinished searches that a node keeps. A dropped search rereads the logs when it continues."""
 DESK_ENTRIES: Final = 10_000
-"""A search keeps this many entries of the logs, and as many records of mail that has passed."""
+"""Maximum number of log entries that a search keeps, and also of records of mail that has passed."""
 DESK_LATE_ROUNDS: Final = 2
-"""A search does without the log of a member that is late this often in a row."""
+"""Number of consecutive late answers after which a search continues without a member's log."""
 
 _ID_BYTES: Final = 8
 _CURSOR: Final = Struct(f">{KEY_BYTES}s{_ID_BYTES}sB")
 _TABLE_START: Final = (256).to_bytes(KEY_BYTES)
-"""No hash is this small. Release 0.5 would take a smaller number for a place in the logs."""
+"""A key below every hash. Release 0.5 would interpret a smaller number as a position in the logs."""
 
 
 class SearchCursor(NamedTuple):
-    """The place at which a search goes on. It begins with a key, so a node of an older release scans on from there."""
+    """The position at which a search continues. It starts with a key, so that an older release can scan on from it."""
 
     key: bytes
     search_id: bytes
     answers: int
-    """The number of answers that the page has got, modulo 256."""
+    """The number of answers that the page has received, modulo 256."""
 
     @classmethod
     def parse(cls, text: str) -> SearchCursor:
-        """Return the cursor in this text. An empty text, or the cursor of an older release, gets a new id."""
+        """Parse a cursor. An empty string, or a cursor from an older release, gets a new search id."""
         try:
             packed = bytes.fromhex(text)
         except ValueError:
@@ -64,7 +64,7 @@ class SearchCursor(NamedTuple):
 
 
 class MailSearch:
-    """What a search has found so far. One thread at a time uses it.
+    """The accumulated state of one search. Only one thread at a time may use it.
 
     Its steps return the rows that are new or have changed. A row with only `mail` and `time` withdraws an earlier one.
     """
@@ -72,21 +72,21 @@ class MailSearch:
     def __init__(self, words: AddressSearch, recent: RecentMail, waiting: WaitingMail) -> None:
         self.words = words
         self.answers = 0
-        """The number in the last cursor that this node has given out."""
+        """The answer count in the last cursor that this node issued."""
         self.without_log = set[str]()
         """The names of the members whose logs could not be read."""
         self.is_cut_short = False
-        """True if the logs have more than `DESK_ENTRIES` entries that fit."""
+        """True if the logs have more than `DESK_ENTRIES` matching entries."""
         self.rows: defaultdict[bytes, list[Row]] = defaultdict(list)
-        """The rows that were given, by envelope."""
+        """The rows returned so far, by envelope."""
         self._recent = recent
         self._waiting = waiting
+        # The position in each unfinished log, by member name.
         self._stops = dict.fromkeys(recent.members(), END)
-        """The position in each unfinished log, by the name of its member."""
         self._read_since = dict.fromkeys(self._stops, math.inf)
         self._late_rounds = Counter[str]()
+        # Entries held back because some log has not been read back to their time yet.
         self._pending: list[MailLogEntry] = []
-        """Some log is not yet read back to the time of these entries."""
         self._histories: defaultdict[bytes, History] = defaultdict(History)
         self._entry_count = 0
         self._passed_count = 0
@@ -96,7 +96,7 @@ class MailSearch:
         return bool(self._stops)
 
     def read_logs(self) -> list[Row]:
-        """Ask the members for the next part of their logs."""
+        """Ask the members for the next part of their logs, and return the new or changed rows."""
         rows = self.add_records(self._waiting.find(self._ask_members()).values())
         horizon = max((self._read_since[name] for name in self._stops if name not in self.without_log), default=0.0)
         entries = [entry for entry in self._pending if entry.time >= horizon]
@@ -109,7 +109,7 @@ class MailSearch:
         return rows + self._changed_rows(map(_envelope, entries))
 
     def add_records(self, records: Iterable[FoundRecord | None]) -> list[Row]:
-        """Take in records that fit the search."""
+        """Add records that match the search, and return the new or changed rows."""
         envelopes = []
         for found in filter(None, records):
             envelope = _envelope(found.last_attempt())
@@ -120,7 +120,7 @@ class MailSearch:
         return self._changed_rows(envelopes)
 
     def _ask_members(self) -> list[bytes]:
-        """Collect the members' entries, and return the keys that members of release 0.5 give in their place."""
+        """Collect the members' entries, and return the keys that members with release 0.5 send instead."""
         steps = self._recent.ask_all(self.words, self._stops)
         keys = []
         for name in list(self._stops):
@@ -154,7 +154,7 @@ class MailSearch:
 
 
 class UnfinishedSearches:
-    """Keeps searches between their requests. Any thread may call it."""
+    """Thread-safe cache of searches between their requests."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -168,7 +168,7 @@ class UnfinishedSearches:
     def keep(self, cursor: SearchCursor, text: str, search: MailSearch) -> None:
         with self._lock:
             if len(self._searches) >= DESK_SEARCHES:
-                # If the oldest gave way, searches that take turns would each be dropped just before their turn.
+                # Evict at random: with oldest-first, alternating searches would each be dropped just before their turn.
                 del self._searches[random.choice(list(self._searches))]
             self._searches[cursor.search_id, text] = search
 
@@ -178,5 +178,5 @@ def _envelope(entry: MailLogEntry) -> bytes:
 
 
 def _mail_id(envelope: bytes, number: int) -> str:
-    """Return the id of an envelope's mail. The newest has the number 0, and the id that older releases give it."""
+    """Return the id of one of an envelope's mails. The newest is number 0, and has the same id as in older releases."""
     return key_of(envelope + bytes(number)).hex()

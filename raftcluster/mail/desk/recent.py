@@ -1,8 +1,8 @@
 """Asks all members to search their mail logs.
 
-On a stream of the kind `desk`, the request {"text", "before"} is answered with {"lines", "since", "keys", "next"}, or
-with None by a member that has no log. Release 0.5 knows only the last two fields. Only members whose hello lists that
-kind are asked.
+On a stream of kind `desk`, the request {"text", "before"} is answered with {"lines", "since", "keys", "next"}, or with
+None if the member has no log. Release 0.5 knows only the last two fields. Only members whose hello lists this kind of
+stream are asked.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from raftcluster.transport.stream import Stream
 
 STREAM: Final = "desk"
 DESK_MEMBER_SECONDS: Final = 1.5
-"""On a LAN, a round waits this long for the members. One that is late is asked the same again in the next round."""
+"""How long a round waits for the members on a LAN. A late member gets the same request again in the next round."""
 
 
 class RecentMail:
-    """Asks the members about their mail logs, and answers them. Any thread but the tick thread may use it."""
+    """Queries the members' mail logs, and answers their queries. May be used from any thread but the tick thread."""
 
     def __init__(self, context: NodeContext, own_log: LogSearch) -> None:
         self._node = context.node
@@ -35,11 +35,11 @@ class RecentMail:
         self._own_log = own_log
 
     def members(self) -> dict[str, str]:
-        """Return the ids of the members by their names."""
+        """Return the member ids by name."""
         return {member.name: member.node_id for member in self._node.members.list()}
 
     def serve(self, stream: Stream) -> None:
-        """Answer a member's question. This runs on the thread of the stream."""
+        """Answer a member's request. Runs on the stream's thread."""
         match stream.receive():
             case {"text": bytes(text), "before": [int(file), int(offset)]}:
                 search = AddressSearch(text.decode("utf-8", "surrogateescape"))
@@ -54,11 +54,11 @@ class RecentMail:
             stream.send({"lines": lines, "since": step.since, "keys": step.keys, "next": step.next and list(step.next)})
 
     def ask_all(self, search: AddressSearch, stops: dict[str, LogPosition]) -> dict[str, LogStep | None]:
-        """Ask the members with these names at the same time, and return their steps.
+        """Query the members named in `stops` concurrently, and return their results by name.
 
-        A member that cannot search has None, and one that is late is left out.
+        The result is None for a member that cannot search. A late member is omitted.
         """
-        stops = stops.copy()  # A late question may still read this after the caller has changed its own.
+        stops = stops.copy()  # A late request may still read this after the caller has changed the original.
         ids = {name: member for name, member in self.members().items() if name in stops}
 
         def ask(name: str) -> LogStep | None:

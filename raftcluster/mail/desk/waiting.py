@@ -1,4 +1,4 @@
-"""What the help desk says of mail that has had to wait, and how it lets such mail through."""
+"""How the help desk presents mail that greylisting has deferred, and how it lets such mail through."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from raftcluster.mail.maillog.waits import RETRY_HOURS, is_retry_overdue
 from raftcluster.mail.text import printable
 
 DESK_ALLOW_SECONDS: Final = 86_400
-"""A sender that was let through stays allowed for a day, since mail servers retry within hours."""
+"""How long a sender that was let through stays allowed. A day is enough, since mail servers retry within hours."""
 
 _READ_KEYS: Final = 8
-"""One read looks up this many records. Checks wait meanwhile, and the records may have to come from the disk."""
+"""Number of records per read. Small, because checks wait meanwhile and the records may have to come from disk."""
 
 _LET_THROUGH: Final = "Sender is let through"
 _ARRIVES: Final = "The mail arrives when the sender’s server tries again, usually within an hour."
@@ -52,7 +52,7 @@ class WaitingMail:
         self._states = greylist._wait_states  # noqa: SLF001 - It is no part of the public API.
 
     def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
-        """Return the record for each key, or None if there is no living record of a mail."""
+        """Return the record for each key, or None if the key has no unexpired record of a mail."""
         found: dict[bytes, FoundRecord | None] = dict.fromkeys(keys)
         for start in range(0, len(keys), _READ_KEYS):
             for key, (record, has_passed) in self._states.find(keys[start : start + _READ_KEYS]).items():
@@ -61,7 +61,7 @@ class WaitingMail:
         return found
 
     def rows(self, histories: Mapping[bytes, History], logged_since: float) -> Iterator[tuple[bytes, list[Row]]]:
-        """Yield each envelope with the rows of its mails, newest first. Passed mail is shown for one window."""
+        """Yield each envelope with the rows of its mails, newest first. Passed mail is shown for one retry `window`."""
         if not histories:
             return
         settings = self._greylist.settings()
@@ -71,19 +71,19 @@ class WaitingMail:
             if open_times := [mail.deferral.time for mail in history.mails(logged_since) if not mail.passed]:
                 self._add_records(history, settings, since=min(open_times))
             mails = [each for each in history.mails(logged_since) if not 0 < each.passed <= now - settings.window]
-            # The logs also have the addresses that `privacy` has kept out of the records.
+            # The logs also contain the addresses that `privacy` kept out of the records.
             mails = [each for each in mails if each.waiting or not was_private(1000 * each.deferral.time)]
             mails.sort(key=lambda mail: mail.passed or mail.deferral.time, reverse=True)
             yield envelope, [row for mail in mails if (row := self._row(mail, settings, now))]
 
     def _add_records(self, history: History, settings: Settings, since: float) -> None:
-        """Look up the records of the attempts from this time on."""
+        """Look up the records of the attempts at or after `since`, and add them to `history`."""
         triplets = (logged_triplet(entry, settings) for entry in history.entries if entry.time >= since)
         keys = {key_of(triplet.pack()) for triplet in triplets if triplet}
         history.records |= self.find(sorted(keys - history.records.keys()))
 
     def _row(self, mail: DeferredMail, settings: Settings, now: float) -> Row | None:
-        """Return the row of a mail. `passed` is a time or 0, and a row without a `state` gets the button."""
+        """Return the row for a mail. `passed` is a time or 0, and a row with an empty `state` gets the button."""
         triplet = mail.waiting.triplet if mail.waiting else logged_triplet(mail.deferral, settings)
         if triplet is None:
             return None
@@ -112,7 +112,7 @@ class WaitingMail:
         return ""
 
     def let_through(self, author: str, key: str) -> Row:
-        """Make the triplet of the row with this `key` known, and allow its sender for a day."""
+        """Mark the triplet with this `key` as known, and allow its sender for a day."""
         record, triplet = self._find_waiting(key)
         text = _SEND_AGAIN if is_retry_overdue(record.last / 1000, self._states.now() / 1000) else _ARRIVES
         if not record.passed:
@@ -121,8 +121,9 @@ class WaitingMail:
             reason = f"help desk: mail to {printable(triplet.recipient):.100}"
             is_audited = self._allow(triplet, author, reason)
             if self._greylist.lists.index().has_listed_names():
-                # A record lacks its client's name, and a known triplet would pass despite a rule about that. The entry
-                # yields to such a rule. Otherwise it lets the mail pass, which then makes the triplet known.
+                # A record lacks its client's name, and a known triplet would pass despite a rule about that name. The
+                # list entry, in contrast, yields to such a rule. If none applies, it lets the mail pass, which then
+                # makes the triplet known.
                 if not is_audited:
                     raise Declined(f"A rule may make this mail wait. {ASK_ADMINISTRATOR}")
                 return {"state": _LET_THROUGH, "text": f"{text} {_MAY_WAIT}"}
@@ -138,16 +139,16 @@ class WaitingMail:
         raise Declined("This mail is no longer waiting. Search again.")
 
     def _is_listed(self, triplet: Triplet) -> bool:
-        """Return True if an entry enforces the wait for any client in the network, which is all that a record has."""
+        """Return True if a list entry enforces the wait for any client in the network. Records lack the client."""
         client = printable(triplet.network).partition("/")[0]
-        with suppress(Rejected):  # One imported record with another kind of network must not end a search.
+        with suppress(Rejected):  # One imported record with another kind of network must not abort a search.
             if self._greylist.lists.index().has_listed_part(printable(triplet.network)):
                 return True
             return self._greylist.lists.ruling(client, None, triplet.sender, triplet.recipient, False).rule == LISTED
         return False
 
     def _allow(self, triplet: Triplet, author: str, reason: str) -> bool:
-        """Add or renew the desk's entry for the sender. Return False if somebody else's entry is in its place."""
+        """Add or renew the desk's list entry for the sender. Return False if someone else's entry already exists."""
         lists = self._greylist.lists
         pattern = _sender_pattern(triplet.sender)
         earlier = [entry for entry in lists.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern]
@@ -182,7 +183,7 @@ def _outcome_and_advice(mail: DeferredMail, now: float, *, has_button: bool) -> 
 
 
 def _sender_pattern(sender: bytes) -> str:
-    """Return the pattern for this sender alone. The null sender, `user@` and `/.*/` would let many through."""
+    """Return a pattern for exactly this sender. Declines the null sender, `user@` and `/.*/`, which match many."""
     pattern = sender.decode("utf-8", "surrogateescape")
     with suppress(Rejected):
         if sender and wide_pattern(SENDER, pattern) is None and normal_pattern(SENDER, pattern) == pattern:
