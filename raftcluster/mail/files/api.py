@@ -32,31 +32,30 @@ from raftcluster.mail.postconf import Configuration, find, read_configuration
 from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
 
 FILES_BYTES: Final = 16 * MIB
-"""All compressed files together may be this large, because a change makes each node read them
-between two log entries."""
+"""Maximum total size of all compressed files. On a change, each node reads them all between two log entries."""
 FILES_COMPARE_SECONDS: Final = 60.0
-"""A host compares its files with the cluster's at this interval, and undoes any edit."""
+"""Interval at which a host compares its files with the cluster's, and reverts any local edit."""
 FILES_POLL_SECONDS: Final = 0.1
-"""While a change waits for the results of the hosts, it asks for them at this interval."""
+"""Polling interval while a change waits for the hosts' results."""
 
 
 Outcome = Literal["written", "left over", "absent", "failed", "late", "down", "own version", "no folder"]
 
 
 class FileChange(NamedTuple):
-    """The revision of a file after `put`, and whether `put` has made it."""
+    """The revision of a file after `put`, and whether `put` created that revision."""
 
     revision: int
     changed: bool
 
 
 class FileRow(NamedTuple):
-    """A version of the cluster's file, or with `node` of one host's."""
+    """One version of a file: the cluster's, or a single host's if `node` is set."""
 
     name: str
     node: str | None
     compressed: int | None
-    """Its stored size; None where the file was removed."""
+    """The stored, compressed size, or None if the file was removed."""
     revision: int
     time: int
     author: str
@@ -69,36 +68,36 @@ class HostResult(NamedTuple):
     node: str
     result: Outcome
     problem: str = ""
-    """The cause of a failure, or why Postfix may miss a file that is written."""
+    """The cause of a failure, or why Postfix may not notice a file that was written."""
 
 
 class SharedFiles:
     """The files that every mail host has, such as Postfix's tables.
 
     The cluster stores each file with its history, and each node that has a folder for files writes them there. A host
-    can have its own version of a file, which the argument `node` selects. Any thread may call the methods, but a node's
-    callback must not, because they wait.
+    can have its own version of a file, selected by the `node` argument. The methods may be called from any thread, but
+    not from a node's callback, because they block.
     """
 
     def __init__(
         self, config: Config, folder: str | os.PathLike[str] | None, overview: Callable[[], ClusterOverview]
     ) -> None:
-        """Without a `folder` this node writes no files, but can change them for the others."""
+        """Without a `folder`, this node writes no files, but can still change them for the other nodes."""
         self._config, self._overview = config, overview
         self._folder = Path(folder).absolute() if folder else None
         self._writer = None if self._folder is None else Writer(self._folder)
 
     def start(self) -> None:
-        """Begin to write, until the configuration is closed."""
+        """Start writing the files to the folder. This continues until the configuration is closed."""
         if self._writer is not None:
             self._config.apply(PREFIX, self._writer.apply, lifetime=FILES_COMPARE_SECONDS, needs_quorum=True)
 
     def status(self) -> OptionalStatus:
-        """Return this feature's part of the node's status, without waiting."""
+        """Return the shared files' part of the node's status. Never blocks."""
         return {} if self._writer is None else {"files": self._writer.status}
 
     def alarms(self) -> dict[str, str]:
-        """Return the alarm `files-unusable` by its code, while this host's Postfix names a file so that mail stalls."""
+        """Return the alarm `files-unusable`, by code, if this host's Postfix uses a file in a way that stalls mail."""
         if self._writer is None or not self._writer.errors:
             return {}
         return {"files-unusable": " ".join(self._writer.errors)}
@@ -115,28 +114,30 @@ class SharedFiles:
         reason: str = "",
         author: str = "",
     ) -> FileChange:
-        """Store the text of a file, unless the file has that text already.
+        """Store the text of a file, unless the file already has that text.
 
-        If this host has Postfix, its `postmap` checks the text first, and a line is refused that the setting which
-        names the file cannot use. An entry that repeats another is stored as a comment.
-        The hosts write the file afterwards, and `results` waits for them.
+        If this host has Postfix, its `postmap` checks the text first, and lines are rejected if the setting that refers
+        to the file cannot use them. A duplicate entry is stored as a comment. The hosts write the file afterward; use
+        `results` to wait for them.
 
         Args:
             name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.
             content: The text as a `str`, or as `bytes` that are compressed with zlib.
             node: Store the text for this member only.
-            force: Store the text even if it is empty, has lost half of the file's lines or keys, holds secrets, or has
-                a line that Postfix would hardly read as it was meant. Of two entries with one key, the first counts.
+            force: Store the text even if it is empty, has lost half of the file's lines or keys, contains secrets, or
+                has a line that Postfix would probably not read as intended. Of two entries with the same key, the first
+                wins.
             expect_revision: Store the text only if the file still has this revision. 0 means that there is no file.
             reason, author: Why and by whom the file is changed, for its history.
 
         Returns:
-            The file's `revision`, and in `changed` whether this call has made it.
+            The file's `revision`, and in `changed` whether this call created it.
 
         Raises:
             RevisionMismatch: The file does not have the expected revision.
-            Rejected: The name or the text is invalid, the text needs `force`, `node` is no member, or there is no room.
-            Refusal: The check of the text could not be run.
+            Rejected: The name or the text is invalid, the text needs `force`, `node` is not a member, or a capacity
+                limit is reached.
+            Refusal: The text could not be checked.
         """
         key = _key(name, node)
         text = prepare(name, inflate(name, content), force=force)
@@ -148,7 +149,7 @@ class SharedFiles:
         if expect_revision not in (None, entry.revision if entry else 0):
             raise RevisionMismatch(f"{name} was changed meanwhile", subject=name, remedy="begin with its new text")
         before = None
-        with suppress(Rejected):  # What `config set` has left there must be replaceable.
+        with suppress(Rejected):  # An invalid value left by `config set` must be replaceable.
             before = unpack(name, self.get(name, node=node).value)
         if entry is not None and text == before:
             return FileChange(entry.revision, False)
@@ -160,7 +161,7 @@ class SharedFiles:
         packed = content if is_packed else pack(name, text)
         self._check_room(key, len(packed))
         _check_text(name, text)
-        if configuration is not None and node is None:  # One host's own version is judged by that host's Postfix.
+        if configuration is not None and node is None:  # A host's own version is checked by that host's Postfix.
             check_usable(configuration, uses, name, text, force=force)
         revision = self._config.set(key, packed, reason=reason, author=author, expect_revision=expect_revision)
         return FileChange(revision, True)
@@ -168,12 +169,12 @@ class SharedFiles:
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersion:
         """Return a stored version of a file.
 
-        The `value` of a version that `put` has stored is the text, compressed with zlib.
+        For a version stored by `put`, `value` is the text, compressed with zlib.
 
         Args:
             name: The file's name.
             node: Return this member's own version, or the cluster's if it has none.
-            revision: Return the file as it was at this revision, and not as it is now.
+            revision: Return the file as it was at this revision instead of the current version.
 
         Raises:
             Rejected: There is no such file.
@@ -219,8 +220,8 @@ class SharedFiles:
         """Return the latest changes, newest first.
 
         Args:
-            name: The file whose changes are wanted. By default they are those of all files.
-            limit: The most changes to return.
+            name: Return only the changes of this file. By default, those of all files are returned.
+            limit: The maximum number of changes to return.
         """
         limit = to_count(limit, "limit")
         found = [_row(each) for prefix in self._prefixes(name) for each in self._config.log(prefix, limit=limit)]
@@ -236,7 +237,7 @@ class SharedFiles:
             reason, author: Why and by whom the files are restored, for their history.
 
         Returns:
-            The versions that the call has made. There are none if nothing has changed since `revision`.
+            The versions that the call created. Empty if nothing has changed since `revision`.
 
         Raises:
             Rejected: There is no such file, or the history does not reach back to `revision`.
@@ -251,32 +252,33 @@ class SharedFiles:
         return [_row(each) for each in self._config.log(limit=1, before=made + 1)]
 
     def _first_revision(self) -> int:
-        """Return the revision that an earlier attempt of this call has made inside `once`, or else 0."""
+        """Return the revision that an earlier attempt of this call created inside `once`, or else 0."""
         return self._config.transact([], []) if self._config._is_repetition() else 0  # noqa: SLF001
 
     def results(
         self, name: str, revision: int, *, node: str | None = None, deadline: float = limits.FILES_WAIT_SECONDS
     ) -> list[HostResult]:
-        """Wait until the hosts have carried out the change of a file, and return the result of each.
+        """Wait until the hosts have applied a change to a file, and return each host's result.
 
         Args:
             name: The file's name.
             revision: The revision of the change.
             node: Ask only this member, about its own version.
-            deadline: The longest wait in seconds.
+            deadline: The timeout in seconds.
 
         Returns:
-            A row for each host, whose `result` is one of these words. `written` and `absent` mean that the host has
-            followed the change, and `left over` that it keeps its copy of a removed file. After `failed`, the row's
-            `problem` has the cause. A host is `late` if it runs but has no result by the deadline, and `down` if it has
-            no link. `own version` and `no folder` mean that the change does not concern the host.
+            A row for each host, with one of the following values in `result`. `written` and `absent` mean that the host
+            has applied the change, and `left over` that it keeps its copy of a removed file. With `failed`, the row's
+            `problem` gives the cause. A host is `late` if it is running but has no result by the deadline, and `down`
+            if it has no link. `own version` and `no folder` mean that the change does not affect the host.
         """
         end = time.monotonic() + deadline
         overrides = set() if node else set(self._config.keys(f"{NODES}/"))
         entry = self._config.effective(PREFIX + name, node) if node else self._config.entry(PREFIX + name)
         done: Outcome = "written" if entry else "absent"
         while True:
-            # A host that gets a change together with its undoing writes nothing. Only its report shows its progress.
+            # A host that receives a change together with its reversal writes nothing. Only its report shows its
+            # progress.
             caught_up = {each.node_id for each in self._config.reports() if each.revision >= revision}
             found = [
                 _result(
@@ -306,7 +308,7 @@ class SharedFiles:
         return [_row(each) for each in self._entries()]
 
     def _prefixes(self, name: str) -> list[str]:
-        """Return the prefixes of the keys of one file or of all: the cluster's, and each member's."""
+        """Return the key prefixes for one file, or for all files: the cluster's prefix and each member's."""
         prefix = to_key(name) if name else PREFIX
         return [prefix, *(override(each["name"], prefix) for each in self._overview()["members"])]
 
@@ -315,14 +317,14 @@ class SharedFiles:
         return [entry for key in keys if shared_key(key).startswith(PREFIX) and (entry := self._config.entry(key))]
 
     def _read_postfix(self) -> tuple[Configuration | None, list[Use]]:
-        """Return the configuration of this host's Postfix, and the places where it names the shared files."""
+        """Return the configuration of this host's Postfix, and the places where it refers to the shared files."""
         with suppress(Refusal):  # The writer reports a configuration that cannot be read.
             if self._folder is not None and (configuration := read_configuration()):
                 return configuration, find_uses(configuration, self._folder)
         return None, []
 
     def _check_secrets(self, name: str, text: str, uses: list[Use]) -> None:
-        """Refuse passwords and private keys, since nothing takes a text out of the history again."""
+        """Reject passwords and private keys, since nothing can be removed from the history."""
         if settings := [use.setting for use in uses if use.name == name and use.has_secrets]:
             fault = f"Postfix's {settings[0]} takes secrets from {name}"
         elif "passw" in name or "PRIVATE KEY-----" in text:
@@ -333,7 +335,7 @@ class SharedFiles:
         raise Rejected(fault, subject=name, remedy=remedy)
 
     def _check_room(self, key: str, size: int) -> None:
-        # Other keys take no room, because users without the right to files can make them.
+        # Other keys do not count toward the limits, because users without permission for files can create them.
         files = [each for each in self._entries() if is_name(shared_key(each.key).removeprefix(PREFIX))]
         others = [len(codec.pack(each.value)) for each in files if each.key != key]
         if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:
@@ -359,7 +361,7 @@ def _no_file(name: str, which: str = "") -> Rejected:
 
 
 def _check_text(name: str, text: str) -> None:
-    """Check a text as each host will. A host without Postfix leaves that to them."""
+    """Check a text as each host will. If this host has no Postfix, leave the check to the other hosts."""
     try:
         if find("postmap"):
             with TemporaryDirectory(prefix="raftcluster-") as folder:

@@ -1,4 +1,4 @@
-"""The names and the text of shared files, and their form as keys and values of the configuration."""
+"""Rules for the names and the text of shared files, and their encoding as configuration keys and values."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from raftcluster.internal.arguments import to_text
 from raftcluster.mail.files import limits
 
 FILE_PACKED_BYTES: Final = config_limits.CONFIG_VALUE_BYTES - 8
-"""A compressed file must fit a configuration value, together with the header that the value's encoding adds."""
+"""Maximum size of a compressed file. It must fit in a configuration value, along with the encoding's header."""
 
 
 PREFIX: Final = "files/"
 PATTERNS: Final = ("cidr", "pcre", "regexp")
-"""The endings of files that Postfix reads without an index. Each is also the type of the table."""
+"""Extensions of the files that Postfix reads without an index. Each is also the name of the table type."""
 _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,99}}\.(?:table|txt|{'|'.join(PATTERNS)})")
 
 
 def is_name(name: str) -> bool:
-    """Return True for the name of a shared file. No path is one, and no index, whose content Postfix would trust."""
+    """Return whether `name` is a valid shared file name. Paths are not, nor are indexes, which Postfix would trust."""
     return bool(_NAME.fullmatch(name))
 
 
 def to_key(name: str) -> str:
-    """Return the key of a file. Raises `Rejected` for any other name."""
+    """Return the configuration key of a file. Raises `Rejected` if the name is invalid."""
     if not is_name(name):
         remedy = "use up to 100 of a-z 0-9 _ - and one of the endings .table .cidr .pcre .regexp .txt"
         raise Rejected(f"{name!a:.120} is no name of a shared file", subject="name", remedy=remedy)
@@ -38,7 +38,7 @@ def to_key(name: str) -> str:
 
 
 def clean(name: str, content: bytes) -> str:
-    """Return the text of a file as people save it; each line ends with LF. Raises `Rejected` for what is no text."""
+    """Decode a file as an editor saved it, ending each line with LF. Raises `Rejected` if it is not text."""
     text = to_text(content)
     if found := re.search("[\0\ufffd]", text):
         number = text.count("\n", 0, found.start()) + 1
@@ -52,7 +52,7 @@ def clean(name: str, content: bytes) -> str:
 
 
 def pack(name: str, text: str) -> bytes:
-    """Return the value for a text. Raises `Rejected` if it is too large."""
+    """Compress a text into a configuration value. Raises `Rejected` if it is too large."""
     packed = zlib.compress(text.encode())
     if len(packed) > FILE_PACKED_BYTES:
         fault = f"{name} has {len(packed)} bytes when compressed, more than {FILE_PACKED_BYTES}"
@@ -61,7 +61,7 @@ def pack(name: str, text: str) -> bytes:
 
 
 def unpack(name: str, value: Value) -> str:
-    """Return the text of a value that `pack` has made, or that `config set` has stored as text.
+    """Return the text of a value that `pack` created, or that `config set` stored as a string.
 
     Raises `Rejected` for any other value.
     """
@@ -69,7 +69,7 @@ def unpack(name: str, value: Value) -> str:
 
 
 def inflate(name: str, value: Value) -> bytes:
-    """Return the bytes of a text, or of a value that is compressed with zlib. Raises `Rejected` for any other value."""
+    """Return the bytes of a string or of a zlib-compressed value. Raises `Rejected` for any other value."""
     if isinstance(value, str):
         return value.encode()
     stream = zlib.decompressobj()

@@ -1,4 +1,4 @@
-"""The entries of a table as Postfix reads them, and the lines that it would read otherwise than they were meant.
+"""Parses a table as Postfix does, and finds the lines that Postfix would not read as their author intended.
 
 `postmap` accepts all of these lines without a warning, except for duplicates.
 """
@@ -13,7 +13,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.postconf import split_entry
 
 _LOGICAL_LINE: Final = re.compile(r"^[^\s#].*?(?=\n[^\s#]|\Z)", re.MULTILINE | re.DOTALL | re.ASCII)
-"""A line that begins at the margin, with the indented lines, comments and empty lines that follow it."""
+"""An unindented line, with the indented lines, comments and empty lines that follow it."""
 _CONTENT: Final = re.compile(r"[ \t]*[^\s#]", re.ASCII)
 _ACTION: Final = re.compile(r"OK|REJECT|DUNNO|DEFER\w*|DISCARD|HOLD|FILTER|PREPEND|REDIRECT|PERMIT|[45]\d\d")
 _RULES: Final = {
@@ -21,7 +21,7 @@ _RULES: Final = {
     "pcre": re.compile(r"!?/.+/[a-zA-Z]*\s+\S"),
     "regexp": re.compile(r"!?/.+/[a-zA-Z]*\s+\S"),
 }
-"""By the ending of a pattern file, this matches the beginning of a whole rule."""
+"""Pattern for the start of a complete rule, by the extension of the pattern file."""
 _USELESS_KEYS: Final = (
     (r"""^["'].*[@.].*["'][,;]?$|^"\w+"$|^[\u2018-\u201e]""", "is in quotes", "remove them"),
     (r'^[^"]*[,;]', "has a comma or a semicolon", "put only spaces or tabs between a key and its value"),
@@ -33,36 +33,36 @@ _USELESS_KEYS: Final = (
     (r"^\*.|[@.]\*", "has a wildcard", "write the domain alone, or use a file that ends in .pcre or .regexp"),
     (r"^(?:\d+\.){1,3}$", "ends with a dot", "remove the dot"),
 )
-"""Each row has the pattern of keys that Postfix never looks up, what is wrong with them, and the remedy."""
+"""Keys that Postfix never looks up, as rows of (pattern, what is wrong, remedy)."""
 _USELESS_KEY: Final = re.compile("|".join(f"({pattern})" for pattern, _, _ in _USELESS_KEYS))
 _PLAIN_KEY: Final = re.compile(r"[\w@.+=-]*\w", re.ASCII)
-"""Nearly all keys are of this form, which is much quicker to test."""
+"""Fast path: nearly all keys have this form, which is much quicker to test."""
 
 
 class Line(NamedTuple):
-    """A line of a file, without white space at its ends. The first line has the number 1."""
+    """A line of a file, stripped of surrounding whitespace. Lines are numbered from 1."""
 
     number: int
     text: str
 
 
 class TableEntry(NamedTuple):
-    """A logical line: one that begins at the margin, and the indented ones that continue it."""
+    """A logical line: an unindented line, and the indented lines that continue it."""
 
     lines: list[Line]
 
     @property
     def number(self) -> int:
-        """The number of its first line."""
+        """The number of the entry's first line."""
         return self.lines[0].number
 
     def split(self) -> tuple[str, str]:
-        """Return the key and the value that it has in an indexed table."""
+        """Return the entry's key and value, as in an indexed table."""
         return split_entry("hash", " ".join([each.text for each in self.lines]))
 
 
 class Doubt(NamedTuple):
-    """A line that Postfix reads without a warning, but hardly as its author meant it."""
+    """A line that Postfix accepts without a warning, but probably does not read as its author intended."""
 
     line: Line
     fault: str
@@ -81,23 +81,23 @@ def read_entries(text: str) -> Iterator[TableEntry]:
 
 
 def count_entries(name: str, text: str) -> int:
-    """Return the number of logical lines. In a `.txt` file, an indented line counts by itself."""
+    """Return the number of logical lines. In a `.txt` file, an indented line counts separately."""
     pattern = re.compile(r"^[ \t]*[^\s#]", re.MULTILINE) if name.endswith(".txt") else _LOGICAL_LINE
     return sum(1 for _ in pattern.finditer(text))
 
 
 def read_keys(text: str) -> dict[str, int]:
-    """Return the keys of an indexed table in lower case, each with the number of its line."""
+    """Return the keys of an indexed table in lowercase, mapped to their line numbers."""
     return {each.split()[0].lower(): each.number for each in read_entries(text)}
 
 
 def without_duplicates(name: str, text: str, *, force: bool) -> str:
-    """Return an indexed table in which each entry that repeats a key has become a comment.
+    """Return an indexed table with each entry that repeats a key commented out.
 
-    Postfix would use the first entry, too. But a host refuses a table about which `postmap` warns.
+    Postfix would use the first entry anyway, but a host rejects a table that `postmap` warns about.
 
     Raises:
-        Rejected: A repeated key has another value, and `force` is false.
+        Rejected: A repeated key has a different value, and `force` is false.
     """
     firsts: dict[str, tuple[int, str]] = {}
     lines: list[str] = []
@@ -131,7 +131,7 @@ def find_doubts(name: str, text: str) -> Iterator[Doubt]:
 
 
 def _is_same_value(one: str, other: str) -> bool:
-    """Tell whether two values mean the same. Case counts except in actions, since a value can be a path."""
+    """Return whether two values are equivalent. Case matters except in actions, since a value can be a path."""
     return one.split() == other.split() or (one.upper() == other.upper() and bool(_ACTION.fullmatch(one.upper())))
 
 
@@ -149,7 +149,7 @@ def _doubt_key_and_value(entry: TableEntry) -> Iterator[Doubt]:
 
 
 def _looks_like_entry(ending: str, line: str, head: str) -> bool:
-    """Tell whether an indented line looks like an entry of its own, and not like the rest of the line `head`."""
+    """Return whether an indented line looks like a separate entry rather than a continuation of `head`."""
     if ending in _RULES:
         return bool(_RULES[ending].match(line) and _RULES[ending].match(head))
     words = line.split()

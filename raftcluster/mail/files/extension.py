@@ -13,7 +13,7 @@ from raftcluster.mail.files.remote import CALLS
 
 
 class FilesExtension(Extension):
-    """Has `files` once it is open. It writes them to `folder`, unless that is None or the node is an arbiter."""
+    """Provides `files` once opened. Writes the files to `folder`, unless that is None or the node is an arbiter."""
 
     name = "files"
     calls = CALLS

@@ -1,7 +1,7 @@
-"""Finds the lines of a shared file that Postfix cannot use in the setting which names that file.
+"""Finds the lines of a shared file that Postfix cannot use in the setting that refers to the file.
 
-`postmap` accepts such a line, because it does not know what the file is for. Postfix then defers the mail whose
-look-up reaches the line.
+`postmap` accepts such a line, because it does not know what the file is for. Postfix then defers any mail whose lookup
+reaches the line.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _OF_DOMAINS: Final = ("_domains", "mydestination")
 def unusable_lines(
     configuration: Configuration, parameter: str, kind: str, text: str, *, with_doubtful: bool = True
 ) -> Iterator[str]:
-    """Yield the number and the fault of each such line. `kind` is the type of the table, or empty for a plain list.
+    """Yield the line number and the fault of each unusable line. `kind` is the table type, or "" for a plain list.
 
-    A fault is *doubtful* if it follows a restriction that may decide about all mail, so that Postfix never reads it.
+    A fault is *doubtful* if it follows a restriction that may decide all mail, in which case Postfix never reads it.
     """
     if not kind and parameter.endswith((*_OF_NETWORKS, *_OF_DOMAINS)):
         yield from _in_list(configuration, text, has_networks=parameter.endswith(_OF_NETWORKS))
@@ -58,9 +58,9 @@ def _pattern_fault(configuration: Configuration, pattern: str) -> str:
 
 
 def _network_fault(pattern: str) -> str:
-    """Return what is wrong with a network.
+    """Return what is wrong with a network, or "".
 
-    Postfix takes all else for a host name, which may match nothing but does no harm.
+    Postfix treats anything that does not look like a network as a host name, which may match nothing but does no harm.
     """
     if pattern.startswith("/") or not re.fullmatch(r"(?=.*[:/])[][0-9a-fA-F:./]+", pattern):
         return ""
@@ -97,7 +97,7 @@ def _in_access_table(configuration: Configuration, kind: str, text: str, *, with
 
 
 def _with_final_classes(final_words: set[str], classes: dict[str, list[str]]) -> set[str]:
-    """Return these words and the restriction classes that decide about every mail, also by way of another class."""
+    """Return `final_words` plus the restriction classes that decide every mail, directly or through another class."""
     final = set(final_words)
     for _ in classes:  # Each round finds those that are nested one level deeper.
         for name, items in classes.items():

@@ -7,10 +7,10 @@ from typing import Final
 from raftcluster.internal.limits import MIB
 
 FILE_BYTES: Final = 32 * MIB
-"""The text of a shared file may be this large."""
+"""Maximum size of the text of a shared file."""
 FILES: Final = 256
-"""A cluster may have this many shared files."""
+"""Maximum number of shared files in a cluster."""
 FILES_WAIT_SECONDS: Final = 10.0
-"""By default, a change waits this long for the results of the hosts."""
+"""Default time that a change waits for the hosts' results."""
 POSTMAP_SECONDS: Final = 60.0
-"""`postmap` may run this long, which is ten times what the largest table takes."""
+"""Timeout for `postmap`: ten times what the largest table takes."""

@@ -14,7 +14,7 @@ from raftcluster.mail.postconf import find
 
 
 def build(folder: Path, name: str, text: str) -> None:
-    """Write a file to an empty folder, and index or check it as its ending says. Raises `Rejected` and `OSError`."""
+    """Write a file to an empty folder, and index or check it by its extension. Raises `Rejected` and `OSError`."""
     (folder / name).write_bytes(text.encode())
     kind, source = name.rpartition(".")[2], f"./{name}"
     if kind == "txt":
@@ -33,7 +33,7 @@ def build(folder: Path, name: str, text: str) -> None:
 
 
 def _with_lines(fault: str, name: str, text: str) -> str:
-    """Add the lines to postmap's warning about a duplicate, which names only the index and the folded key."""
+    """Add line numbers to postmap's warning about a duplicate, which names only the index and the folded key."""
     found = re.search(r'duplicate entry: "(.*)"', fault)
     if found is None:
         return fault

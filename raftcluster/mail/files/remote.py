@@ -1,4 +1,4 @@
-"""`Node.files` for administrators. A file travels compressed, since its text may be larger than a frame."""
+"""`Node.files` for administrators. Files are sent compressed, since their text may be larger than a frame."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CALLS: Final = CallTable()
 def _results(
     extension: Any, /, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
 ) -> Value:
-    """The answer comes after `wait` at the latest, so that cannot be the deadline of the call."""
+    """Serve `files.results`. It may answer only after `wait`, so `wait` cannot double as the call's deadline."""
     return extension.files.results(name, revision, node=node, deadline=wait)
 
 
@@ -46,7 +46,7 @@ class RemoteFiles(ApiPart):
         """Return the stored version of a file."""
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
-        """Do the same as `get`, but return the `text` in place of the `value`."""
+        """Like `get`, but return the `text` instead of the compressed `value`."""
         version = dict(self.get(name, node=node, revision=revision))
         text = content.unpack(name, version.pop("value"))
         return {**version, "text": text}
@@ -63,13 +63,13 @@ class RemoteFiles(ApiPart):
     @CALLS.declared("files.rollback", right="change")
     @draws_one_id
     def rollback(self, revision: int, name: str = "", *, reason: str = "", author: str = "") -> list[FileRowDict]:
-        """Restore one file or all."""
+        """Restore one file, or all files, to an earlier revision."""
 
     @CALLS.declared("files.results", _results, right="change")
     def results(
         self, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
     ) -> list[HostResultDict]:
-        """Wait for each host's result of a change."""
+        """Wait until the hosts have applied a change, and return each host's result."""
 
     @CALLS.declared("files.stored", right="change")
     def stored(self) -> list[FileRowDict]:

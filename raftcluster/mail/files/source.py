@@ -1,7 +1,7 @@
-"""Turns the file that an administrator gives into the text that is stored.
+"""Converts a file supplied by an administrator into the text that is stored.
 
-Hosts of version 0.2 write the same stored text. They take only UTF-8 without U+FFFD and without duplicate keys, so
-whatever is accepted here is first brought into that form.
+Hosts with version 0.2 write the same stored text. They accept only UTF-8 without U+FFFD and without duplicate keys, so
+everything accepted here is first normalized to that form.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from raftcluster.mail.files.content import clean
 from raftcluster.mail.files.entries import count_entries, find_doubts, read_keys, without_duplicates
 
 VANISHING_KEYS: Final = 3
-"""If fewer keys than this give way to others, that is an ordinary edit, even if they are all that a table has."""
+"""Minimum number of lost keys that is suspicious. Replacing fewer is an ordinary edit, even if a table has no more."""
 
 _REPLACEMENT: Final = "\ufffd"
 _PCRE_PATTERN: Final = re.compile(r"(?:if\s+)?!?([^\w\s])(?:\\.|(?!\1)[^\\])*\1")
 _CHANGED_BYTES: Final = re.compile(r"[\udc80-\udcff]|(?<=.)\ufeff|\r(?=[^\r])")
-"""Reading a file as text changes these: bytes that are not UTF-8, and a byte order mark or a CR within a line."""
+"""Matches what decoding a file changes: bytes that are not UTF-8, and a byte order mark or a CR within a line."""
 
 
 def prepare(name: str, content: bytes, *, force: bool = False) -> str:
     """Return the text that `put` stores for a file's content.
 
     Args:
-        name: The name of the shared file. Its ending says how Postfix reads it.
+        name: The name of the shared file. Its extension determines how Postfix reads it.
         content: The file as it was saved.
-        force: Recode patterns that are not UTF-8, and keep the first of two entries that contradict each other.
+        force: Re-encode patterns that are not UTF-8, and keep the first of two entries that contradict each other.
 
     Raises:
-        Rejected: The content is no text, is too large, or needs `force`.
+        Rejected: The content is not text, is too large, or needs `force`.
     """
     text = to_text(content)
     if _REPLACEMENT in text and "\0" not in text:
@@ -53,9 +53,9 @@ def prepare(name: str, content: bytes, *, force: bool = False) -> str:
 
 
 def check_change(name: str, before: str, text: str) -> None:
-    """Raise `Rejected` if replacing the text `before` looks like a mistake. These are the checks that `force` skips.
+    """Raise `Rejected` if replacing `before` with `text` looks like a mistake. `force` skips these checks.
 
-    A doubtful line that is stored already passes, so that one use of `force` does not make it needed for ever.
+    A doubtful line that is already stored passes, so that using `force` once does not make it necessary forever.
     """
     doubts = list(find_doubts(name, text))
     known = {each.line.text for each in find_doubts(name, before)} if doubts else set()
@@ -83,12 +83,12 @@ def check_change(name: str, before: str, text: str) -> None:
 
 
 def describe_doubts(name: str, text: str) -> list[str]:
-    """Return a sentence for each line of a text that Postfix hardly reads as it was meant."""
+    """Return a message for each line that Postfix would probably not read as intended."""
     return [f"{name}, line {each.line.number}: {each.fault} ({each.remedy})" for each in find_doubts(name, text)]
 
 
 def _check_bytes(name: str, content: bytes) -> None:
-    """Refuse a pattern whose bytes would change. Postfix compares bytes, so it would then match other mail."""
+    """Reject a pattern whose bytes would change. Postfix compares bytes, so it would then match different mail."""
     if b"\n" not in content:
         content = content.replace(b"\r", b"\n")
     lines = content.removeprefix(codecs.BOM_UTF8).decode(errors="surrogateescape").split("\n")
@@ -105,9 +105,10 @@ def _check_bytes(name: str, content: bytes) -> None:
 
 
 def _without_replacement(line: str, *, is_literal: bool) -> str:
-    """Return the line without U+FFFD, if that is possible without changing what it means.
+    """Return the line without U+FFFD, if that is possible without changing its meaning.
 
-    `is_literal` says that the file is for PCRE and has that very character, so that it stands for no undecodable byte.
+    `is_literal` means that the file is for PCRE and contains the character itself, not as a replacement for an
+    undecodable byte.
     """
     if line.lstrip().startswith("#"):
         return line.replace(_REPLACEMENT, "?")
@@ -120,5 +121,5 @@ def _without_replacement(line: str, *, is_literal: bool) -> str:
 
 
 def _escape(sign: str) -> str:
-    """Return the bytes of a character as PCRE's escapes."""
+    """Return the bytes of a character as PCRE escapes."""
     return "".join(f"\\x{byte:02X}" for byte in sign.encode(errors="surrogateescape"))

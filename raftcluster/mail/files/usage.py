@@ -1,4 +1,4 @@
-"""How this host's Postfix names the shared files, and which of its settings defeat them. Begin with `check_tables`."""
+"""Finds where this host's Postfix uses the shared files, and which settings defeat them. Start with `check_tables`."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from raftcluster.mail.files.fitness import unusable_lines
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, split_list
 
 CHANGED: Final = "changed"
-"""This empty table is replaced after each file that Postfix reads without an index.
+"""Name of an empty table that is replaced after each change to a file that Postfix reads without an index.
 
-A process of Postfix notices a new index, but no other new file. One that has this table open restarts, and reads all
-its tables again.
+A Postfix process notices a new index, but no other new file. A process that has this table open restarts, and rereads
+all its tables.
 """
 PROXIED: Final = "proxy_read_maps"
-"""The proxy serves only the tables that this parameter lists."""
+"""The parameter that lists the tables that Postfix's proxy may serve."""
 COMMAND_PARAMETERS: Final = (
     "alias_maps alias_database forward_path mailbox_command_maps virtual_uid_maps virtual_gid_maps".split()
 )
-"""The tables of these parameters name commands to run or users to act as.
+"""Parameters whose tables name commands to run or users to act as.
 
 An alias's command runs as the owner of the index, who has the node's keys.
 """
 INDEX_ENDINGS: Final = {"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb", "dbm": ".pag", "sdbm": ".pag"}
-"""For each type of indexed table, Postfix opens the file that has this ending after the table's name."""
+"""The suffix that Postfix appends to a table's name to find its index, by table type."""
 
 _SECRET_PARAMETER: Final = re.compile(r".*_password_maps|tls_server_sni_maps|.*key_file|.*_tls_chain_files")
 _READERS: Final = {
@@ -46,22 +46,22 @@ _READERS: Final = {
     r"(?:transport|relocated|sender_dependent_.*)_maps": ("trivial-rewrite",),
     r"mydestination|(?:relay|virtual_alias|virtual_mailbox)_domains": ("trivial-rewrite",),
 }
-"""For each pattern of parameters, these daemons open their tables."""
+"""The daemons that open a parameter's tables, by regex of the parameter name."""
 _TABLE: Final = re.compile(r"(proxy:)?(?:(\w+):)?(/[^\s,{}]*)")
 
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """A place where Postfix's configuration names a file in the folder."""
+    """A place where Postfix's configuration refers to a file in the folder of shared files."""
 
     setting: str
-    """A parameter of main.cf, or a service's own as `smtp/inet/NAME`."""
+    """A parameter of main.cf, or a service's override, written as `smtp/inet/NAME`."""
     type: str
     """The type of the table. It is empty for a plain list, such as a file of domains."""
     name: str
     is_proxied: bool
     is_piped: bool = False
-    """True if a `pipemap` takes the table's values as keys for its next table, so that the setting never sees them."""
+    """True if a `pipemap` uses the table's values as keys for its next table, so that the setting never sees them."""
 
     @property
     def parameter(self) -> str:
@@ -70,7 +70,7 @@ class Use:
 
     @property
     def is_read_once(self) -> bool:
-        """True if a process of Postfix reads the file only when it starts."""
+        """True if a Postfix process reads the file only at startup."""
         return self.type not in INDEX_ENDINGS
 
     @property
@@ -89,19 +89,19 @@ class FileFinding(Finding):
     """A finding about one file of the folder."""
 
     name: str
-    """The file that it concerns. For a mistyped name, this is the file that was probably meant."""
+    """The affected file. For a mistyped name, the file that was probably meant."""
 
 
 def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -> list[FileFinding]:
-    """Find the settings of Postfix that defeat the shared files. This runs no program and changes nothing.
+    """Find the Postfix settings that defeat the shared files. Runs no program and changes nothing.
 
     Args:
-        configuration: That of this host's Postfix.
+        configuration: The configuration of this host's Postfix.
         folder: The folder to which this host's node writes the files.
 
     Returns:
-        The findings, errors first. An error stalls mail or stops the node from writing. With a warning, Postfix misses
-        a change or misreads a file, or a secret is laid open.
+        The findings, errors first. An error stalls mail or stops the node from writing. A warning means that Postfix
+        misses a change or misreads a file, or that a secret is exposed.
     """
     folder = Path(folder)
     uses = find_uses(configuration, folder)
@@ -111,7 +111,7 @@ def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -
     # Many parameters inherit another's value, as `mime_header_checks` does. The source has the shorter name.
     for use in sorted(uses, key=lambda each: len(each.setting)):
         if use.name in known and not (_readers(configuration, use.parameter) or use.runs_commands or use.has_secrets):
-            continue  # This is a variable of the site's own, or a parameter that inherits from a known one.
+            continue  # A site-defined variable, or a parameter that inherits from a known one.
         if finding := _judge(use, uses, configuration, folder):
             findings.setdefault((values[use.setting], use.name, finding.level), finding)
     return sorted(findings.values(), key=lambda each: (each.level, each.setting))
@@ -120,7 +120,7 @@ def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -
 def check_without_folder(configuration: Configuration) -> list[Finding]:
     """Find the shared files that Postfix reads although this host's node writes none.
 
-    A folder to which a node has written is known by its table `CHANGED`.
+    A folder that a node has written to is recognized by its `CHANGED` table.
     """
     paths = [path for _, value in configuration.settings() for _, _, path in _TABLE.findall(value)]
     findings = []
@@ -140,7 +140,7 @@ def check_without_folder(configuration: Configuration) -> list[Finding]:
 
 
 def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
-    """Return each place where main.cf or master.cf names a file in `folder`, also through a link to it or its index."""
+    """Return each place where main.cf or master.cf names a file in `folder`, even via a symlink to it or its index."""
     real = os.path.realpath(folder)
     uses = []
     for setting, value in configuration.settings():
@@ -158,7 +158,7 @@ def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
 
 
 def _piped_files(value: str) -> list[str]:
-    """Return the paths of the tables in a setting's value that stand in a `pipemap`, but not at its end."""
+    """Return the paths of the tables in a setting's value that are in a `pipemap`, but not its last table."""
     paths = []
     for start in re.finditer(r"pipemap:(?=\{)", value):
         in_braces, *_ = split_list(value[start.end() :])
@@ -168,7 +168,7 @@ def _piped_files(value: str) -> list[str]:
 
 
 def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path) -> FileFinding | None:
-    """Return the gravest finding about one use, if there is any."""
+    """Return the most severe finding about one use, or None."""
 
     def finding(level: Literal["error", "warning"], problem: str, remedy: str, name: str = use.name) -> FileFinding:
         return FileFinding(level, "tables", use.setting, f"Postfix's {use.setting} {problem}.", remedy, name)
@@ -229,9 +229,9 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
 
 
 def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, text: str, *, force: bool) -> None:
-    """Raise `Rejected` if one of the settings that name this file cannot use a line of the text.
+    """Raise `Rejected` if one of the settings that refer to this file cannot use a line of the text.
 
-    With `force`, a line is accepted if Postfix may never read as far as its fault.
+    With `force`, a line is accepted if Postfix may never reach the faulty part.
     """
     for use in uses:
         if use.name != name or use.is_piped:
@@ -250,14 +250,14 @@ def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, t
 
 
 def _is_served_by_proxy(configuration: Configuration, use: Use) -> bool:
-    """The proxy compares the names of tables as they are written, so links are not followed."""
+    """Return whether the proxy serves this table. It compares table names literally, without following symlinks."""
     listed = _TABLE.findall(configuration.value(PROXIED))
     named = _TABLE.findall(dict(configuration.settings())[use.setting])
     return all(each in listed for each in named if each[0] and each[2].endswith(f"/{use.name}"))
 
 
 def is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
-    """Tell whether each process that reads the file also has the table `CHANGED` open."""
+    """Return whether each process that reads the file also has the `CHANGED` table open."""
     indexes = [each for each in uses if each.name == CHANGED and not each.is_read_once]
     signals = {each.setting for each in indexes if each.is_proxied == use.is_proxied}
     if use.setting in signals or (use.is_proxied and signals):
@@ -272,7 +272,7 @@ def is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
 
 
 def _opens_any(service: MasterService, settings: set[str], configuration: Configuration) -> bool:
-    """Tell whether a service opens the tables of one of these settings."""
+    """Return whether a service opens the tables of one of these settings."""
     for setting in settings:
         parameter = setting.rpartition("/")[2]
         is_reader = service.command in _readers(configuration, parameter)
@@ -282,7 +282,7 @@ def _opens_any(service: MasterService, settings: set[str], configuration: Config
 
 
 def _readers(configuration: Configuration, parameter: str) -> tuple[str, ...]:
-    """Return the daemons that open the tables of a parameter. There are none for a parameter that is not known here."""
+    """Return the daemons that open the tables of a parameter, or an empty tuple for an unknown parameter."""
     if parameter in configuration.classes():
         return ("smtpd",)
     return next((daemons for pattern, daemons in _READERS.items() if re.fullmatch(pattern, parameter)), ())

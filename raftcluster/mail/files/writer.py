@@ -1,16 +1,16 @@
-"""Writes the cluster's shared files into a folder of this host, from which Postfix reads them.
+"""Writes the cluster's shared files into a folder on this host, from which Postfix reads them.
 
-Say that an administrator stores a new version of the table `relay_domains`. Each host then takes three steps:
+Suppose that an administrator stores a new version of the table `relay_domains`. Each host then takes three steps:
 
 1. It checks the new text against the places where this host's Postfix uses the table.
 2. It writes the text and its index into the subfolder `.new`, and syncs both.
-3. It renames them over the former ones. Postfix notices the new index by itself.
+3. It renames them over the previous ones. Postfix notices the new index automatically.
 
-Postfix would not notice a file that it reads without an index, such as `senders.pcre`. After such a file, the writer
-also replaces the table `CHANGED`.
+Postfix would not notice a change to a file that it reads without an index, such as `senders.pcre`. After writing such a
+file, the writer also replaces the table `CHANGED`.
 
-If a step fails, the former file stays, the others are still written, and `status` names the problem. A file that was
-edited by hand is written again. No file is ever deleted.
+If a step fails, the previous file stays, the other files are still written, and `status` reports the problem. A file
+that was edited by hand is overwritten. No file is ever deleted.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ log = logging.getLogger("raftcluster.files")
 WORK: Final = ".new"
 
 Stamp = tuple[int, int, int] | None
-"""A stamp has a file's inode, size and time of modification. A missing file has None."""
+"""A file's inode, size and modification time, or None if the file is missing."""
 
 
 class _Written(NamedTuple):
-    """Holds the value from which a file and its index were made, and the stamps that they had then."""
+    """The value from which a file and its index were built, and their stamps at that time."""
 
     value: Value
     stamps: Mapping[Path, Stamp]
 
     def is_current(self, value: Value) -> bool:
-        """Return True if the files were made of this value, and have not been edited since."""
+        """Return True if the files were built from `value`, and have not been edited since."""
         if not self.stamps or self.value != value:
             return False
         return all(_stamp(path) == stamp for path, stamp in self.stamps.items())
@@ -60,19 +60,19 @@ _NOT_WRITTEN: Final = _Written(None, {})
 
 
 class FilesNotWritten(Exception):
-    """Some files on this host are not the cluster's."""
+    """Some files on this host could not be updated to the cluster's version."""
 
 
 class Writer:
-    """Makes a folder follow the keys below `files/`.
+    """Keeps a folder in sync with the configuration keys below `files/`.
 
-    It works on the thread of `Config.apply`. Any thread may read its attributes.
+    Runs on the thread of `Config.apply`. Any thread may read its attributes.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+        # By file name. Empty at startup, so every file is written once.
         self._written: dict[str, _Written] = {}
-        """This has the files by their names. It is empty at the start, so every file is written once."""
         self._index_type = ""
         self._job = Job(
             Supervision.current().jobs,
@@ -81,7 +81,7 @@ class Writer:
             remedy="look at dmesg, and see whether that file system is frozen",
         )
         self.errors: Sequence[str] = ()
-        """These say where Postfix names a file in a way that stalls mail, and what to do about it."""
+        """Descriptions, with remedies, of the places where Postfix uses a file in a way that stalls mail."""
         self.status = FilesStatus(folder=str(folder), revision=0, problems={}, warnings={}, left_over=[])
 
     def apply(self, values: Mapping[str, Value], revision: int) -> None:
@@ -99,7 +99,7 @@ class Writer:
                 problems = self._write_all(wanted, configuration)
         findings = [] if configuration is None else check_tables(configuration, self._folder)
         self.errors = [_describe(each) for each in findings if each.level == "error"]
-        warnings = {each.name: _describe(each) for each in reversed(findings)}  # The gravest of each file remains.
+        warnings = {each.name: _describe(each) for each in reversed(findings)}  # The most severe one per file wins.
         left_over = []
         with suppress(OSError):
             left_over = sorted(name for name in os.listdir(self._folder) if is_name(name) and name not in wanted)
@@ -110,7 +110,7 @@ class Writer:
             raise FilesNotWritten("; ".join(dict.fromkeys(problems.values())))
 
     def _adapt_to(self, configuration: Configuration | None) -> list[Use]:
-        """Follow a change of Postfix's type of index, and return the places where it names the files.
+        """Adapt to a change of Postfix's index type, and return the places where Postfix refers to the files.
 
         Raises `Refusal` if Postfix takes commands or user ids from the folder.
         """
@@ -128,7 +128,7 @@ class Writer:
         return uses
 
     def _write_all(self, wanted: Mapping[str, Value], configuration: Configuration | None) -> dict[str, str]:
-        """Write the files, and return the problems by name. Raises what concerns all files."""
+        """Write the files, and return the problems by file name. Errors that affect all files are raised."""
         uses = self._adapt_to(configuration)
         read_once = {use.name for use in uses if use.is_read_once}
         self._prepare_folder()
@@ -138,7 +138,7 @@ class Writer:
         problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
         for name in names[: limits.FILES]:
             with self._reporting_failure(problems, name):
-                to_key(name)  # This raises for an invalid name, since `config set` can make any key.
+                to_key(name)  # Raises for an invalid name, since `config set` can create any key.
                 if configuration is not None:
                     self._check_replacement(name, wanted[name], configuration, uses)
                 if self._write(name, wanted[name]):
@@ -159,21 +159,21 @@ class Writer:
             self._folder.mkdir()
             self._folder.chmod(0o755)
         with suppress(OSError):
-            os.utime(self._folder)  # A frozen folder makes this wait, and so is found before a file has to change.
+            os.utime(self._folder)  # Blocks if the file system is frozen, which reveals that before a file must change.
 
     def _check_replacement(self, name: str, value: Value, configuration: Configuration, uses: list[Use]) -> None:
-        """Raise `Rejected` if Postfix could not use this value in place of the file that it has.
+        """Raise `Rejected` if Postfix could not use `value` in place of the existing file.
 
         A file's first version is not checked, because a missing file would be worse.
         """
         is_new = self._written.get(name, _NOT_WRITTEN).value != value
         if is_new and exists(self._folder / name):
-            # The administrator may have overruled a doubt, so only a certain fault keeps the former file.
+            # The administrator may have overridden a doubt, so keep the previous file only for a definite fault.
             check_usable(configuration, uses, name, unpack(name, value), force=True)
 
     @contextmanager
     def _reporting_failure(self, problems: dict[str, str], *names: str) -> Iterator[None]:
-        """Catch a failure of the block, and enter it in `problems` for each of these files."""
+        """Catch a failure in the block, and record it in `problems` for each file in `names`."""
         try:
             yield
         except Rejected as error:
