@@ -1,8 +1,8 @@
 """`node.maillog`: one node's log of decisions about mail, with one entry per recipient of a message.
 
-The greylist's decisions are logged, and those of an embedding product's protections (`write`). The log is only in files
-of this node, and in no Raft log entry, snapshot or backup. `read` returns this node's entries, and `Node.logs` those of
-all nodes.
+It records the greylist's decisions, and those of an embedding application's own protections (`write`). The log exists
+only in this node's files, not in the Raft log, snapshots or backups. `read` returns this node's entries, and
+`Node.logs` those of all nodes.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ log = logging.getLogger("raftcluster.maillog")
 class MailLog:
     """This node's log of decisions about mail, with one entry per recipient of a message.
 
-    The greylist logs its decisions here, and a program adds its own with `write`. The log is not replicated;
-    `Node.logs` merges the logs of all members. Any thread may call the methods.
+    The greylist logs its decisions here, and an application adds its own with `write`. The log is not replicated;
+    `Node.logs` merges the logs of all members. The methods may be called from any thread.
     """
 
     def __init__(
@@ -60,8 +60,8 @@ class MailLog:
         self._pid = os.getpid()
         name, node_id, cluster, cluster_id = (str(facts[key]) for key in ("name", "node_id", "cluster", "cluster_id"))
         self._device = Device(name, node_id, cluster, cluster_id, VERSION)
+        # Guards changes of the settings, and `close`.
         self._lock = threading.Lock()
-        """Guards changes of the settings, and `close`."""
         self._writer: MailLogWriter | None = None
         self._exporter: Exporter | None = None
         self._closed = False
@@ -71,12 +71,12 @@ class MailLog:
         self._configure()
 
     def decided(self, asked: Mail, verdict: Verdict, source: str) -> None:
-        """Log the greylist's verdict without waiting. `source` names the caller."""
+        """Log the greylist's verdict without blocking. `source` names the caller."""
         if (writer := self._writer) is not None:
             writer.put((time.time(), source, asked, verdict))
 
     def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
-        """Log the greylist's verdicts on a batch of mails without waiting."""
+        """Log the greylist's verdicts on a batch of mails without blocking."""
         if (writer := self._writer) is not None:
             writer.put(*zip(repeat(time.time()), repeat(source), mails, verdicts))
 
@@ -98,22 +98,23 @@ class MailLog:
     ) -> None:
         """Log the decision of another protection, such as a virus scanner.
 
-        The call never waits. Values are cut to 1,000 characters. Nothing is logged while the mail log is switched off.
+        The call never blocks. Values are truncated to 1,000 characters. Nothing is logged while the mail log is
+        disabled.
 
         Args:
             category: The name of the protection.
-            action: What the protection has decided.
+            action: What the protection decided.
             client: The IP address of the SMTP client.
             helo: The name that the client gave in HELO or EHLO.
-            sender, recipient: The addresses of the envelope, and not those in the message's header.
-            reason: Why the protection has decided so.
-            message_id, subject: These fields of the message's header.
+            sender, recipient: The envelope addresses, not those in the message's header.
+            reason: The reason for the decision.
+            message_id, subject: The corresponding fields of the message's header.
             client_name: The host name of the client.
             instance: The mail server's id for the SMTP transaction.
             source: The name of the caller.
 
         Raises:
-            Rejected: `category` or `action` is empty, or the category is that of the log's own entries.
+            Rejected: `category` or `action` is empty, or the category is reserved for the log's own entries.
             Forked: This process is a fork of the one that opened the node.
         """
         if os.getpid() != self._pid:
@@ -149,25 +150,25 @@ class MailLog:
         """Yield this node's entries, oldest first.
 
         Args:
-            since: Older entries are left out. The time is in seconds since the epoch.
+            since: Omit entries before this time, in seconds since the epoch.
 
         Raises:
-            OSError: The files of the log cannot be read.
+            OSError: The log files cannot be read.
         """
         return files.entries(self.folder, since)
 
     def page(self, after: int = 0, since: float = 0.0) -> LogPage:
-        """Return lines as they are in the files: see `files.page`."""
+        """Return a page of raw lines from the log files. See `files.page`."""
         return files.page(self.folder, after, since)
 
     def flush(self, seconds: float = 10.0) -> bool:
-        """Wait until all earlier entries are on the disk.
+        """Wait until all earlier entries are on disk.
 
         Args:
-            seconds: The longest wait.
+            seconds: The timeout.
 
         Returns:
-            True if they are on the disk, and False if the time has run out.
+            True if they are on disk, and False if the timeout expired.
         """
         writer = self._writer
         return writer is None or writer.flush(seconds)
@@ -176,10 +177,10 @@ class MailLog:
         """Return the state of the log.
 
         Returns:
-            A dict. `enabled` says whether the log is written. `first` and `last` are the numbers of the oldest and the
-            newest entry, and `bytes` is the size of the files. `dropped` counts the entries that were dropped since the
-            start, and `unsure` those that may be lost because a sync failed. `trouble` describes the current problem,
-            if any. `export` is the state of the export, or None without one.
+            A dict. `enabled` is whether the log is being written. `first` and `last` are the numbers of the oldest and
+            the newest entry, and `bytes` is the size of the files. `dropped` counts the entries that were dropped since
+            startup, and `unsure` those that may be lost because a sync failed. `trouble` describes the current problem,
+            if any. `export` is the state of the export, or None if there is none.
         """
         writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0
         try:
@@ -207,7 +208,7 @@ class MailLog:
         return {"maillog": trouble} if trouble else {}
 
     def durable(self) -> int:
-        """Return the number up to which entries may leave the node: see `writer`."""
+        """Return the highest entry number that is on disk, and may therefore leave the node. See `writer`."""
         if (writer := self._writer) is not None:
             return writer.durable
         try:
@@ -216,7 +217,7 @@ class MailLog:
             return 0
 
     def close(self) -> None:
-        """Write the queued entries and end the threads. A second call does nothing."""
+        """Write the queued entries and stop the threads. Idempotent."""
         with self._lock:
             self._closed = True
             writer, exporter = self._writer, self._exporter

@@ -14,7 +14,7 @@ _BLOCK_BYTES: Final = 4 * MAILLOG_LINE_BYTES
 
 
 class LogPosition(NamedTuple):
-    """A place between two lines. It stays valid while the log grows and old files are deleted."""
+    """A position between two lines of the log. It stays valid while the log grows and old files are deleted."""
 
     file: int
     """The number of the file's first entry."""
@@ -22,11 +22,11 @@ class LogPosition(NamedTuple):
 
 
 END: Final = LogPosition(2**63 - 1, 0)
-"""This position is behind every entry."""
+"""A position after every entry."""
 
 
 def blocks_before(folder: Path, stop: LogPosition) -> Iterator[tuple[LogPosition, bytes]]:
-    """Yield blocks of whole lines before `stop`, each with its beginning, the newest block first. Raises `OSError`."""
+    """Yield (start position, block) for blocks of whole lines before `stop`, newest first. Raises `OSError`."""
     for first, path in reversed(files(folder)):
         if first > stop.file:
             continue
@@ -43,6 +43,6 @@ def _block_before(file: BinaryIO, end: int) -> tuple[int, bytes]:
     """Return the offset and the bytes of the last whole lines before `end`."""
     begin = max(0, end - _BLOCK_BYTES)
     block = os.pread(file.fileno(), end - begin, begin)
-    # The first line may be cut, so it is left to the next block. One that is too long for a line is damage.
+    # The first line may be partial, so leave it to the next block. If it exceeds the line limit, it is damaged.
     cut = block.find(b"\n", 0, MAILLOG_LINE_BYTES) + 1 if begin else 0
     return begin + cut, block[cut : block.rfind(b"\n") + 1]

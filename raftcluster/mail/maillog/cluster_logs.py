@@ -28,7 +28,7 @@ POLL_SECONDS: Final = 0.2
 
 
 class ClusterLogs:
-    """Reads the members' mail logs, and sends them this node's. Any thread may use it."""
+    """Reads the members' mail logs, and serves this node's log to them. May be used from any thread."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class ClusterLogs:
         return MergedLog(new_sources(), since, follow, self._closing, new_sources)
 
     def sources(self) -> dict[str, Source]:
-        """Return each member's log, by its name."""
+        """Return each member's log source, by member name."""
         return self._new_sources(set())
 
     def _new_sources(self, known_ids: set[str]) -> dict[str, Source]:
@@ -72,15 +72,15 @@ class ClusterLogs:
 
 
 def read_logs(path: str | os.PathLike[str], since: float | None = None, *, follow: bool = False) -> MergedLog:
-    """Read the mail log of one node from its files. The node need not run.
+    """Read the mail log of one node from its files. The node does not have to be running.
 
     Args:
         path: The node's data directory.
         since: The time of the first entry, in seconds since the epoch.
-        follow: Go on with new entries as they are written. Without `since`, only these are read.
+        follow: Continue with new entries as they are written. Without `since`, only new entries are read.
 
     Returns:
-        The entries in batches, as `Node.logs` returns them. Iterate over the result; its `close` ends that.
+        The entries in batches, as `Node.logs` returns them. Iterate over the result, and call its `close` to stop.
 
     Raises:
         StorageRefusal: The directory holds no node.
@@ -108,7 +108,7 @@ def _page(
 ) -> LogPage:
     """Return a page of the log in `folder`, as a `merge.Source` does.
 
-    Other members read only `durable` entries, because after a power loss a later number may be given again.
+    Other members read only `durable` entries, because later numbers may be reused after a power loss.
     """
     waited = 0.0
     try:

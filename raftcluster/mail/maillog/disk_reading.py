@@ -1,4 +1,4 @@
-"""A value that is read from the disk without waiting for a disk that hangs."""
+"""Reads a value from disk with a timeout, so that a hung disk does not block the caller."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ from typing import Final, Generic, TypeVar
 from raftcluster.internal.threads import log_error, run_on_thread
 
 DISK_READ_SECONDS: Final = 0.5
-"""A status waits this long for the disk."""
+"""How long a status request waits for the disk."""
 
 
 T = TypeVar("T")
 
 
 class DiskReading(Generic[T]):
-    """Reads on a thread of its own. While the disk hangs, the last value stands in. Any thread may use it."""
+    """A value that is read on a separate thread. While the disk hangs, the last value is returned. Thread-safe."""
 
     def __init__(self, read: Callable[[], T]) -> None:
         self._read = read
         self._value = read()
         self._reading = threading.Lock()
+        # Deadline of the read in progress.
         self._until = 0.0
-        """The end of the wait for the reading that is under way."""
 
     def get(self) -> T:
-        """Return the value. This waits at most twice `DISK_READ_SECONDS`."""
+        """Return the value. Blocks for at most twice `DISK_READ_SECONDS`."""
         if self._reading.acquire(timeout=max(0.0, self._until - time.monotonic())):
             self._until = time.monotonic() + DISK_READ_SECONDS
             try:
                 reading = run_on_thread("raftcluster-alarms-reading", self._run)
-            except RuntimeError:  # The process may start no more threads.
+            except RuntimeError:  # The process cannot start any more threads.
                 self._run()
             else:
                 reading.add_done_callback(log_error)

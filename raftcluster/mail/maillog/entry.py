@@ -20,24 +20,24 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.text import MAILLOG_TEXT, cut
 
 GREYLISTING: Final = "greylisting"
-"""The category of the greylist's decisions. Their actions:"""
+"""Category of the greylist's decisions. The next four constants are its actions."""
 VERIFIED: Final = "Verified"
-"""Passed: the triplet has waited, now or earlier, or its client is known."""
+"""Action for mail that passed because its triplet has waited, now or earlier, or its client is known."""
 REJECTED: Final = "Rejected"
-"""Deferred: the first attempt."""
+"""Action for a first attempt, which is deferred."""
 NOT_VERIFIED: Final = "Rejected (not verified)"
-"""Deferred: an attempt before the end of the wait."""
+"""Action for an attempt that is deferred because the wait is not over yet."""
 PASSED: Final = "Passed"
-"""Passed without a wait: lists, SPF, training, no quorum."""
+"""Action for mail that passed without a wait, for example due to lists, SPF, training or a missing quorum."""
 
 LOG: Final = "log"
-"""The category of entries about the log itself. Their action:"""
+"""Category of entries about the log itself. Its only action is `DROPPED`."""
 DROPPED: Final = "Dropped"
-"""Entries before this one are missing."""
+"""Action of an entry that reports that entries before it are missing."""
 
 
 class MailLogEntry(NamedTuple):
-    """One decision, in the order of the columns."""
+    """One decision about one recipient of a message. The fields are in the order of the columns."""
 
     time: float
     """Seconds since the epoch, by this node's clock."""
@@ -56,35 +56,35 @@ class MailLogEntry(NamedTuple):
     reason: str = ""
     """The reason for the action, such as `new` or `known`. With `Held`, it is the id of the held message."""
     category: str = GREYLISTING
-    """What wrote the entry: `greylisting`, `quarantine`, `log`, or a name that a program has given."""
+    """What wrote the entry: `greylisting`, `quarantine`, `log`, or a name chosen by the application."""
     source: str = "api"
-    """The caller: `policy` (Postfix), `lmtp` (the quarantine), `worker`, `api`, or a name given by a program."""
+    """The caller: `policy` (Postfix), `lmtp` (the quarantine), `worker`, `api`, or a name chosen by the application."""
     client_name: str = ""
     """The client's forward-confirmed reverse DNS name."""
     instance: str = ""
-    """The SMTP transaction, as Postfix numbers it."""
+    """Postfix's id for the SMTP transaction."""
     message_id: str = ""
     """The Message-ID. Greylisting entries lack it, because Postfix asks before the message arrives."""
     subject: str = ""
-    """The subject. Greylisting entries lack it, too."""
+    """The subject. Greylisting entries lack it, because Postfix asks before the message arrives."""
     degraded: bool = False
     """True if the cluster did not decide in time."""
     lost: int = 0
-    """In an entry with the action `Dropped`, this many entries are missing."""
+    """In an entry with the action `Dropped`, the number of missing entries."""
     sequence: int = 0
     """The number of the entry on this node. A gap means that entries are missing."""
     delayed_seconds: int = 0
-    """In an entry with the reason `waited`, this many seconds have passed since the first attempt."""
+    """In an entry with the reason `waited`, the seconds since the first attempt."""
 
     def record(self) -> dict[str, Any]:
-        """Return the JSON object."""
+        """Return the entry as a JSON object, without its empty fields."""
         return {
             "sequence": self.sequence,
             **{name: value for name, value in zip(self._fields, self, strict=True) if value},
         }
 
     def line(self, sequence: int) -> bytes:
-        """Return the line in the file, with this number."""
+        """Serialize the entry as a line of the log file, with the number `sequence`."""
         pairs = [
             name + (_quoted(value) if type(value) is str else "true" if value is True else repr(value))
             for name, value in zip(_NAMES, self._replace(sequence=0), strict=True)
@@ -94,40 +94,40 @@ class MailLogEntry(NamedTuple):
 
 
 Decision = tuple[float, str, Mail, Verdict]
-"""A decision is the time, the source, the mail and its verdict.
+"""A raw greylist decision: (time, source, mail, verdict).
 
-Only the writer makes an entry of it, because there are thousands a second.
+There are thousands per second, so turning them into entries is left to the writer.
 """
 
 _NAMES: Final = tuple(f',"{name}":' for name in MailLogEntry._fields)
 _quoted: Final = json.encoder.encode_basestring_ascii
 _END: Final = 253_402_300_800
-"""`datetime` has no later year than 9999."""
+"""Upper bound for timestamps: `datetime` supports no year after 9999."""
 _START: Final = b'{"sequence":'
 _TIME: Final = re.compile(rb'\{"sequence":\d+,"time":(\d{1,11}(?:\.\d+)?),')
 _JSON_SPACE: Final = b" \t\r\n"
 _decode_json: Final = json.JSONDecoder().raw_decode
-"""`json.loads` would first guess the encoding and search for white space, which takes a third of its time."""
+"""Faster than `json.loads`, which spends a third of its time guessing the encoding and skipping whitespace."""
 _DEFAULTS: Final = MailLogEntry._field_defaults | dict.fromkeys(("sequence", "time", "action"))
-"""The values of the fields that a line leaves out. Three are required, so they get None, which has no valid type."""
+"""Values of the fields that a line omits. The three required fields get None, which fails the type check."""
 _in_order: Final = itemgetter(*MailLogEntry._fields)
 _VALID_TYPES: Final = [tuple(map(type, MailLogEntry(time, action=""))) for time in (0.0, 0)]
-"""The types of an entry's values, in their order. The time may be a whole number."""
+"""The valid types of an entry's values, in field order. The time may be an integer."""
 
 
 def to_lines(entries: Iterable[MailLogEntry | Decision], first: int) -> bytes:
-    """Return the lines in the file, with numbers from `first` on."""
+    """Serialize entries as lines of the log file, numbered from `first`."""
     lines, last_time, stamp = [], None, ""
     for sequence, entry in enumerate(entries, first):
         if type(entry) is not tuple:
             lines.append(cast(MailLogEntry, entry).line(sequence).decode("ascii"))
             continue
         time, source, mail, verdict = cast(Decision, entry)
-        if time is not last_time:  # A batch has one time, whose digits cost as much as the rest of a line.
+        if time is not last_time:  # A batch shares one time, which costs as much to format as the rest of a line.
             last_time, stamp = time, repr(time)
         try:
             line = _decision_line(sequence, stamp, source, mail, verdict, _quoted)
-        except TypeError:  # A value is not text.
+        except TypeError:  # A value is not a string.
             line = ""
         if not 0 < len(line) <= MAILLOG_TEXT:
             line = _decision_line(sequence, stamp, source, mail, verdict, _cut)
@@ -164,7 +164,7 @@ def _cut(value: object) -> str:
 
 
 def sequence_of(line: bytes) -> int | None:
-    """Return the number of a line or of its beginning, or None if there is none, or it may be incomplete."""
+    """Return the sequence number of a line or a line's prefix, or None if it is missing or may be truncated."""
     if not line.startswith(_START):
         return None
     number, comma, _ = line[len(_START) :].partition(b",")
@@ -172,14 +172,14 @@ def sequence_of(line: bytes) -> int | None:
 
 
 def time_of(line: bytes) -> float | None:
-    """Return the time of a line, which may be malformed behind it, or None if it has none."""
+    """Return the time of a line, or None if it has none. The rest of the line may be malformed."""
     if found := _TIME.match(line):
         return float(found[1])
     return None if (entry := parse(line)) is None else entry.time
 
 
 def parse(line: bytes) -> MailLogEntry | None:
-    """Return the entry of a line, or None if it is malformed. Fields of later versions are ignored."""
+    """Parse a line into an entry, or return None if it is malformed. Fields from later versions are ignored."""
     try:
         text = line.strip(_JSON_SPACE).decode("utf-8", "surrogatepass")
         record, end = _decode_json(text)

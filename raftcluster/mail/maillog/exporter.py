@@ -1,16 +1,16 @@
-"""The mail log's exporter: one thread, for which the log's files are the queue.
+"""The mail log's exporter: a single thread that uses the log files as its queue.
 
-Theory of operation. `sent` is the number of the last entry sent on this connection, `position` that of the last one
-that has certainly arrived; `position` is saved in a file. Syslog has no acknowledgements, and TCP accepts data that the
-receiver may never read. When a connection breaks, the exporter therefore returns to `position` and sends again what
-followed: at least once, and the numbers show duplicates. `position` trails `sent` by the last minute or 16 MiB, and by
-all that the receiver's host has not acknowledged, since TCP retries for a quarter of an hour. When the node stops or
-the settings change, the receiver confirms by closing its side that it has read everything, so nothing is sent twice.
+`sent` is the number of the last entry sent on this connection, and `position` that of the last one known to have
+arrived. `position` is saved in a file. Syslog has no acknowledgments, and TCP accepts data that the receiver may never
+read. When a connection breaks, the exporter therefore rewinds to `position` and resends what followed. Delivery is at
+least once, and the numbers reveal duplicates. `position` trails `sent` by the last minute or 16 MiB, and by everything
+that the receiver's host has not acknowledged, since TCP retries for a quarter of an hour. When the node stops or the
+settings change, the receiver confirms that it has read everything by closing its side, so nothing is sent twice.
 
-If files were deleted before they could be sent, the numbers show the gap, and a `Dropped` entry tells its length.
+If files were deleted before they could be sent, the numbers show the gap, and a `Dropped` entry reports its length.
 
-Only durable entries are sent. During a backlog the thread pauses half of the time, after each group of entries,
-so that it does not hold up the node.
+Only durable entries are sent. During a backlog, the thread pauses after each group of entries, for half of the time in
+total, so that it does not slow down the node.
 """
 
 from __future__ import annotations
@@ -39,21 +39,21 @@ from raftcluster.transport import outbound, sockets
 from raftcluster.transport.sockets import Socket
 
 MAILLOG_EXPORT_GROUP: Final = 32
-"""This many entries are sent back to back. Many more would overflow the usual buffer of a receiver of datagrams."""
+"""Number of entries sent back to back. Many more would overflow the typical buffer of a datagram receiver."""
 
 
 log = logging.getLogger("raftcluster.maillog")
 
 RETRY_SECONDS: Final = (0.5, 60.0)
-"""The first pause after a failure, and the longest; it doubles each time."""
+"""Initial and maximum delay after a failure. The delay doubles with each failure."""
 LOOK_SECONDS: Final = 1.0
-"""An idle connection is checked at this interval."""
+"""Interval at which an idle connection is checked."""
 SAVE_SECONDS: Final = 5.0
-"""The position is written at this interval."""
+"""Interval at which the position is saved."""
 STEADY_SECONDS: Final = 5.0
-"""A connection works after this time; some receivers refuse it only after the handshake."""
+"""Time after which a connection counts as working. Some receivers refuse it only after the handshake."""
 ALARM_SECONDS: Final = 60.0
-"""The destination may be away or busy for this long without an alarm, as for a restart."""
+"""How long the destination may be down or busy, for example during a restart, before an alarm is raised."""
 _BACKLOG_SHARE: Final = 1 / 2
 """Share of the time that the export of a backlog may take."""
 _LONGEST_REST_SECONDS: Final = 0.15
@@ -70,16 +70,16 @@ class _Group(NamedTuple):
     last: int
     sent_at: float
     total: int
-    """The connection's bytes up to the last entry."""
+    """Total bytes sent on the connection, up to and including the group's last entry."""
 
 
 class Exporter(Background):
     """Sends the mail log to its receiver. Any thread may use it, but the tick thread may call only `wake`."""
 
     def __init__(self, folder: Path, device: Device, settings: MailLogSettings, durable: Callable[[], int]) -> None:
-        """Export the log in `folder`. The very first export begins with the next entry that is written.
+        """Export the log in `folder`. The very first export starts with the next entry that is written.
 
-        `durable()` returns the number up to which entries may leave the node.
+        `durable()` returns the highest entry number that may leave the node.
         """
         super().__init__("export")
         self._retry_seconds = RETRY_SECONDS[0]
@@ -87,8 +87,8 @@ class Exporter(Background):
         self._saved: int | None = None
         self._resumed = False
         self._position = self._sent = durable()
+        # The highest number counted as lost. A gap may be reported again on the next connection.
         self._lost = 0
-        """The highest number counted as lost: a gap may be reported again on the next connection."""
         self._unconfirmed: deque[_Group] = deque()
         self._total = 0
         self._state, self._error, self._since = "connecting", "", time.monotonic()
@@ -101,13 +101,13 @@ class Exporter(Background):
             patience=ALARM_SECONDS,
         )
         self._next_save = 0.0
+        # Set when the settings change or the exporter is closed, to end the current connection.
         self._changed = threading.Event()
-        """The settings have changed, or the exporter is closed: the connection ends."""
         self._dialling: Socket | None = None
         self.start()
 
     def configure(self, settings: MailLogSettings) -> None:
-        """Use other settings from now on."""
+        """Apply new settings, and reconnect if they affect the export."""
         if settings.export_settings() != self._settings.export_settings():
             self._settings = settings
             self._job.effect = _not_exported(settings)
@@ -117,9 +117,9 @@ class Exporter(Background):
     def status(self) -> dict[str, Value]:
         """Return the state of the export.
 
-        `state` is connecting, connected, blocked (the receiver accepts nothing) or waiting (to try again, because of
-        `error`). `behind` counts the entries that are still to be sent. Since the start, `exported` counts the sent
-        entries with their repetitions, and `lost` those that were deleted before their export was confirmed.
+        `state` is connecting, connected, blocked (the receiver accepts nothing) or waiting (to retry after `error`).
+        `behind` counts the entries that have yet to be sent. `exported` counts the entries sent since startup,
+        including resends, and `lost` those that were deleted before their export was confirmed.
         """
         return {
             "to": self._settings.export,
@@ -133,7 +133,7 @@ class Exporter(Background):
         }
 
     def close(self) -> None:
-        """End the connection in order, save the position and end the thread. A second call does nothing."""
+        """Close the connection gracefully, save the position and stop the thread. Idempotent."""
         self._closed.set()
         self._changed.set()
         self._wake.set()
@@ -154,7 +154,7 @@ class Exporter(Background):
         except OSError as error:
             self._on_error(outbound.describe(error))
         except Exception as error:
-            self._on_error(repr(error))  # The export's status must not go on saying that it is connected.
+            self._on_error(repr(error))  # The status must not keep claiming that it is connected.
             raise
         else:
             return 0.0
@@ -165,13 +165,13 @@ class Exporter(Background):
         return self._retry_seconds
 
     def _pause(self, seconds: float) -> None:
-        """Wait before the next connection. New settings end the wait, and new entries do not."""
+        """Wait before reconnecting. New settings interrupt the wait, but new entries do not."""
         self._changed.wait(seconds)
 
     def _session(self) -> None:
-        """Export over one connection, until the settings change or the exporter closes.
+        """Export over one connection, until the settings change or the exporter is closed.
 
-        Raises `OSError` if it breaks.
+        Raises `OSError` if the connection breaks.
         """
         settings = self._settings
         self._set_state("connecting")
@@ -220,7 +220,7 @@ class Exporter(Background):
             sockets.abort(sock)
 
     def _send_page(self, target: ExportTarget) -> bool:
-        """Send the next page of the log; False if there is none."""
+        """Send the next page of the log. Return False if there is none."""
         lines, last, _, oldest = files.page(self._folder, self._sent, upto=self._durable())
         if oldest > self._sent + 1:
             self._report_gap(target, oldest)
@@ -261,7 +261,7 @@ class Exporter(Background):
         return not self._changed.is_set()
 
     def _confirm(self, target: ExportTarget) -> None:
-        """Advance `position` to the last entry that has arrived."""
+        """Advance `position` to the last entry that is known to have arrived."""
         self._set_state("connected")
         now, acknowledged, groups = time.monotonic(), self._total - target.pending(), self._unconfirmed
         while (

@@ -22,7 +22,7 @@ from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
 
 MAILLOG_STREAMS: Final = 8
-"""This many members may read this node's mail log at once, each for one of its clients."""
+"""Maximum number of concurrent streams on which members read this node's mail log, each for one of their clients."""
 
 
 def _is_date_certain(host: Host) -> bool:
@@ -40,7 +40,7 @@ def _write_once(extension: MailLogExtension, **entry: Any) -> None:
 
 
 class MailLogExtension(Extension):
-    """Has this node's `maillog`, and the `cluster_logs` of all members, once it is open."""
+    """Once opened, provides this node's `maillog` and the `cluster_logs` of all members."""
 
     name = "maillog"
     calls = (replace(remote.WRITE, run=_write_once), remote.COUNT_DROPPED, *remote_reading.CALLS)
@@ -63,7 +63,7 @@ class MailLogExtension(Extension):
         self._parts.close()
 
     def count_dropped(self, counts: Value) -> None:
-        """Have the log report the entries that a worker has dropped. Raises `Rejected` for a malformed report."""
+        """Record in the log how many entries a worker dropped. Raises `Rejected` for a malformed report."""
         match counts:
             case [[int(count)]] if 0 < count < WORKER_COUNT_LIMIT:
                 if self.requests.admit():

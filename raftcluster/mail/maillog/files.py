@@ -3,9 +3,9 @@
     maillog/00000000000000000001.jsonl     entries 1 to 52,000, complete
     maillog/00000000000000052001.jsonl     from 52,001 on, being written
 
-A reader's position is therefore an entry's number: the name tells the file, and a binary search finds the line. A line
-without an end was torn by a crash; it is cut off before anything is appended. Files are never renamed. Old ones are
-deleted, even under a reader.
+A reader's position is therefore an entry number: the file names identify the file, and a binary search finds the line.
+A line without a newline was torn by a crash, and is truncated before anything is appended. Files are never renamed. Old
+ones are deleted, even while they are being read.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from raftcluster.mail.text import MAILLOG_TEXT
 from raftcluster.storage.directory import sync_directory
 
 MAILLOG_LINE_BYTES: Final = 128 * KIB
-"""The longest line of the mail log holds eight values of full length in which every character is escaped."""
+"""Maximum length of a log line: enough for eight full-length values in which every character is escaped."""
 MAILLOG_SCAN_BYTES: Final = 4 * MIB
-"""At most this much is read for one page when most entries are older than the reader asked for."""
+"""Maximum number of bytes scanned for one page, for the case that most entries are older than requested."""
 
 assert 8 * 12 * MAILLOG_TEXT < MAILLOG_LINE_BYTES, "A line holds eight values with 12 bytes for each character."
 assert limits.MAILLOG_PAGE_BYTES + MAILLOG_LINE_BYTES < core_limits.FRAME_BYTES, "A page fits a frame."
@@ -43,26 +43,26 @@ _BLOCK_BYTES: Final = 64 * core_limits.KIB
 
 
 class LogFile(NamedTuple):
-    """A file and the number of its first entry."""
+    """A log file and the number of its first entry."""
 
     first: int
     path: Path
 
 
 class LogPage(NamedTuple):
-    """A part of the log."""
+    """A page of raw lines from the mail log."""
 
     lines: list[bytes]
     last: int
-    """The next page begins after this number."""
+    """The entry number after which the next page starts."""
     end: bool
-    """There are no more entries now."""
+    """True if there are currently no more entries."""
     oldest: int
-    """The lowest number that is kept. Entries between a reader's position and this one are lost to it."""
+    """The lowest entry number still on disk. A reader whose position is before it has missed the entries in between."""
 
 
 def files(folder: Path) -> list[LogFile]:
-    """Return the files, oldest first. The result is empty if there is no folder. Raises `OSError`."""
+    """Return the log files, oldest first, or an empty list if the folder does not exist. Raises `OSError`."""
     try:
         names = os.listdir(folder)
     except FileNotFoundError:
@@ -78,9 +78,9 @@ def page(
     limit_bytes: int = limits.MAILLOG_PAGE_BYTES,
     upto: int | None = None,
 ) -> LogPage:
-    """Return a page of the lines after number `after` and up to number `upto` that are not older than `since`.
+    """Return a page of the lines after number `after`, up to number `upto`, that are not older than `since`.
 
-    This is safe while a node writes. Raises `OSError` if the files cannot be read.
+    Safe to call while a node is writing. Raises `OSError` if the files cannot be read.
     """
     found = files(folder)
     oldest = found[0].first if found else 0
@@ -118,7 +118,7 @@ def page(
 
 
 def entries(folder: Path, since: float = 0.0, after: int = 0) -> Iterator[MailLogEntry]:
-    """Yield all entries that are kept, oldest first. Raises `OSError`."""
+    """Yield the entries after number `after` that are not older than `since`, oldest first. Raises `OSError`."""
     while True:
         lines, after, end, _ = page(folder, after, since)
         yield from (entry for line in lines if (entry := parse(line)) is not None)
@@ -127,14 +127,14 @@ def entries(folder: Path, since: float = 0.0, after: int = 0) -> Iterator[MailLo
 
 
 class Appender:
-    """The only writer of a folder. Only one thread at a time may use it. Raises `OSError` if the disk fails."""
+    """The sole writer of a log folder. Only one thread at a time may use it. Raises `OSError` if the disk fails."""
 
     def __init__(
         self, folder: Path, settings: MailLogSettings, is_date_certain: Callable[[], bool] = lambda: True
     ) -> None:
-        """Make durable what an earlier process has left. Nothing is created before the first `append`.
+        """Sync what an earlier process left behind. Nothing is created before the first `append`.
 
-        No file is deleted for its age unless `is_date_certain` says that the wall clock can be believed.
+        No file is deleted for its age unless `is_date_certain` reports that the wall clock can be trusted.
         """
         self.folder = folder
         self.settings = settings
@@ -153,7 +153,7 @@ class Appender:
         self._needs_new_file = False
 
     def append(self, entries: Sequence[MailLogEntry | Decision], missing: int = 0) -> None:
-        """Write the entries with the next numbers, after leaving out `missing`. `sync` makes them durable."""
+        """Append the entries with the next numbers, after skipping `missing` numbers. `sync` makes them durable."""
         if (
             self._descriptor is None
             or self._size >= self.settings.file_bytes
@@ -198,7 +198,7 @@ class Appender:
         return True
 
     def retain(self) -> None:
-        """Delete the oldest files beyond the limits. One always remains, because its name holds the next number."""
+        """Delete the oldest files that exceed the limits. One always remains, as its name holds the next number."""
         found = [(each.path, each.path.stat()) for each in files(self.folder)]
         least = time.time() - self.settings.keep_days * DAY_SECONDS
         if any(each.st_mtime < least for _, each in found) and not self._is_date_certain():
@@ -226,7 +226,7 @@ class Appender:
         self.close()
 
     def _rotate(self) -> None:
-        """Continue in the newest file if it has room, else in a new one."""
+        """Reopen the newest file if it can be continued, or else start a new one."""
         found = files(self.folder)
         newest = found[-1] if found and self._descriptor is None and not self._needs_new_file else None
         if self._descriptor is not None:
@@ -269,10 +269,10 @@ def exported(folder: Path) -> int | None:
 
 
 def last_sequence(folder: Path) -> int:
-    """Return the highest number that an entry has had, or 0 if there was none.
+    """Return the highest entry number that was ever used, or 0 if there was none.
 
-    The number is in the files or, if they were deleted, in the exporter's position. Raises `OSError` if they cannot be
-    read.
+    The number comes from the files or, if they were deleted, from the exporter's position. Raises `OSError` if they
+    cannot be read.
     """
     return max(_last_written(folder), exported(folder) or 0)
 
@@ -312,9 +312,9 @@ def _cut_torn_line(path: Path) -> None:
 
 
 def _blocks_backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """Yield offsets and blocks from the end of a file; they overlap, so each line is complete in one of them.
+    """Yield (offset, block) pairs from the end of a file. The blocks overlap, so each line is complete in one.
 
-    One block is not enough, since a power failure may leave long runs of zeros.
+    The last block alone is not enough, since a power failure may leave long runs of zeros.
     """
     end = file.seek(0, os.SEEK_END)
     while end:

@@ -1,4 +1,4 @@
-"""A mail log entry in the formats of other programs: CEF, a syslog message, an event of the operating system's log.
+"""Formats a mail log entry for other programs: as CEF, a syslog message, or an event for the operating system's log.
 
 CEF is ArcSight's Common Event Format, version 0 ("Implementing ArcSight Common Event Format (CEF)", revision 25):
 `CEF:0|vendor|product|version|signature|name|severity|` and an extension of `key=value` pairs. The header escapes `|`
@@ -9,8 +9,8 @@ The syslog message follows RFC 5424, 6; its text is the CEF line in UTF-8 withou
 CEF expect. The entry's number is in `meta sequenceId`, which wraps at 2147483647 (7.3.1), and unwrapped in an element
 of this project.
 
-A busy node formats thousands of entries a second. So the parts of a message that do not depend on the mail are made
-once, and kept.
+A busy node formats thousands of entries a second. The parts of a message that do not depend on the mail are
+therefore built once and cached.
 
 `./run docs` generates `docs/reference/mail-log.md` from the tables. All functions are pure.
 """
@@ -37,23 +37,23 @@ from raftcluster.mail.maillog.entry import (
 from raftcluster.mail.maillog.postgrey import PROGRAM, postgrey_text
 
 VALUE_BYTES: Final = 1_000
-"""A value is cut to this length before it is escaped, as in CEF's own dictionary."""
+"""Length to which a value is truncated before it is escaped, as in CEF's own dictionary."""
 SHORT_BYTES: Final = 250
-"""Values are cut to this length in a line that would otherwise be longer than `LINE_BYTES`."""
+"""Length to which values are truncated if the line would otherwise exceed `LINE_BYTES`."""
 LINE_BYTES: Final = 7_000
-"""Receivers accept messages of 8 KiB."""
+"""Size above which a line's values are shortened, because receivers accept messages of 8 KiB."""
 SYSLOG_FACILITY: Final = 2
-"""This is syslog's facility `mail`."""
+"""The syslog facility `mail`."""
 SEQUENCE_MAX: Final = 2_147_483_647
 _HOST_CHARACTERS: Final = 255
 _ACTION_BYTES: Final = 63
-"""CEF's dictionary allows no more in `act`."""
+"""Maximum length of `act` in CEF's dictionary."""
 _REPORTER_BYTES: Final = 100
-"""CEF's dictionary allows no more in `dvchost`."""
+"""Maximum length of `dvchost` in CEF's dictionary."""
 _KEPT_PARTS: Final = 256
-"""The recurring parts of messages are kept for this many combinations of node, category, action and source."""
+"""Size of the LRU caches for recurring message parts, in combinations of node, category, action and source."""
 _MAPPED: Final = bytes(10) + b"\xff\xff"
-"""An IPv6 address that begins like this stands for the IPv4 address in its last four bytes."""
+"""Prefix of an IPv4-mapped IPv6 address, whose last four bytes are the IPv4 address."""
 
 
 class Device(NamedTuple):
@@ -67,14 +67,14 @@ class Device(NamedTuple):
 
 
 class EntryKind(NamedTuple):
-    """The names of one kind of entries."""
+    """How one kind of entry is identified in the event log, in CEF and in syslog."""
 
     event: EventKind
     signature: str
     """The signature id in CEF, and MSGID in syslog."""
     name: str
     cef_severity: int
-    """CEF's severities go from 0 to 10."""
+    """The severity in CEF, from 0 to 10."""
 
 
 FIELDS: Final = tuple(name for name in MailLogEntry._fields if name not in ("time", "sequence"))
@@ -162,12 +162,12 @@ OTHER: Final = EntryKind(
 
 
 def kind(category: str, action: str) -> EntryKind:
-    """Return the kind of an entry. It is `OTHER` for the categories of embedding products."""
+    """Return the kind of an entry. It is `OTHER` for the categories of embedding applications."""
     return KINDS.get((category, action), OTHER)
 
 
 def event(entry: MailLogEntry, device: Device) -> Event:
-    """Return the entry for the operating system's event log."""
+    """Convert an entry to an event for the operating system's log."""
     fields: dict[str, Field] = {name: getattr(entry, name) for name in FIELDS}
     origin = device.cluster_id, device.cluster, device.node_id, device.node
     return Event(kind(entry.category, entry.action).event, entry.time, entry.sequence, *origin, fields)
@@ -177,7 +177,7 @@ def event(entry: MailLogEntry, device: Device) -> Event:
 
 
 class CefKey(NamedTuple):
-    """Describes a key of the extension for the manual."""
+    """Description of a CEF extension key, for the manual."""
 
     meaning: str
     label: str = ""
@@ -213,7 +213,7 @@ CEF_KEYS: Final = {
 
 
 def cef_line(entry: MailLogEntry, device: Device) -> str:
-    """Return the entry in CEF, without a line end."""
+    """Format an entry as CEF, without a line end."""
     extension = _extension(entry, device, VALUE_BYTES)
     if len(extension.encode()) > LINE_BYTES:
         extension = _extension(entry, device, SHORT_BYTES)
@@ -228,7 +228,7 @@ def _cef_header(device: Device, category: str, action: str) -> str:
 
 
 def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
-    """Return the pairs of an entry, with values of at most `limit` bytes. A key with an empty value is left out."""
+    """Return an entry's CEF key=value pairs, with values of at most `limit` bytes. Empty values are omitted."""
     decision, origin, cluster, reporter = _recurring_pairs(device, entry.category, entry.action, entry.source, limit)
     address = _address_pairs(entry.client)
     helo = entry.helo and f" shost={_value(entry.helo, limit)}"
@@ -256,7 +256,7 @@ def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
 
 @lru_cache(maxsize=_KEPT_PARTS)
 def _recurring_pairs(device: Device, category: str, action: str, source: str, limit: int) -> tuple[str, str, str, str]:
-    """Return the pairs that many entries have in common, for the four places at which they stand in the extension."""
+    """Return the CEF pairs that many entries share, as one string for each of their four places in the extension."""
 
     def pair(key: str, text: str, length: int = limit) -> str:
         return text and f" {key}={_value(text, length)}"
@@ -270,7 +270,7 @@ def _recurring_pairs(device: Device, category: str, action: str, source: str, li
 
 
 def _address_pairs(client: str) -> str:
-    """Return the pairs for a client's address, or nothing if it has none: receivers refuse other text in these keys."""
+    """Return the CEF pairs for a client's IP address, or "" if it has none: receivers reject other text there."""
     text = client.partition("%")[0]
     try:
         packed = inet_pton(AF_INET6 if ":" in text else AF_INET, text)
@@ -293,7 +293,7 @@ def _header_field(text: str) -> str:
 
 
 def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
-    """Return a truncated value with replacements for what is not printable; its line ends are left to the caller."""
+    """Truncate a value and replace its unprintable characters. Line ends are left for the caller to handle."""
     if len(text) > value_bytes // 4 and len(data := text.encode("utf-8", "replace")) > value_bytes:
         text = data[:value_bytes].decode("utf-8", "ignore")
     if text.isprintable():
@@ -305,7 +305,7 @@ def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
 
 
 def syslog_message(entry: MailLogEntry, device: Device, pid: int, *, as_postgrey: bool = False) -> bytes:
-    """Return the entry as an RFC 5424 message."""
+    """Format an entry as an RFC 5424 message."""
     priority, host, signature, ids = _recurring_fields(device, entry.category, entry.action)
     stamp = _stamp(entry.time)
     if as_postgrey and entry.category == GREYLISTING:
@@ -319,7 +319,7 @@ def syslog_message(entry: MailLogEntry, device: Device, pid: int, *, as_postgrey
 
 
 _stamp: Final = lru_cache(maxsize=1)(iso_time)
-"""The entries of mails that were checked together have the same time."""
+"""Cached `iso_time`. Entries for mails that were checked together have the same time."""
 
 
 @lru_cache(maxsize=_KEPT_PARTS)

@@ -7,4 +7,4 @@ from typing import Final
 from raftcluster.internal.limits import KIB
 
 MAILLOG_PAGE_BYTES: Final = 256 * KIB
-"""A reader gets this much of the mail log at once."""
+"""Size of one page of the mail log, the unit in which readers fetch it."""

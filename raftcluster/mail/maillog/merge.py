@@ -1,11 +1,11 @@
-"""The mail logs of several nodes, merged by time while they are read.
+"""Merges the mail logs of several nodes by time while they are being read.
 
-A thread per node reads its pages, at most a few ahead. Existing entries are merged in the order of their times, by each
-node's clock. When the logs are followed, new entries are sorted within `HOLD_SECONDS`. A node that does not answer is
-reported once, and so is its return; it does not hold up the others. Lines are merged unparsed, and a node passes them
-to its clients so: parsing would take ten times as long, on the interpreter that the checks need.
+One thread per node reads its pages, at most a few ahead. Existing entries are merged in order of time, according to
+each node's clock. When following the logs, new entries are sorted within a window of `HOLD_SECONDS`. A node that does
+not answer is reported once, and again when it recovers; it does not hold up the others. Lines are merged and passed to
+the node's clients unparsed: parsing would take ten times as long, in the interpreter that the checks need.
 
-Wire, on a connection of the kind `logs`: the request {"after", "since", "wait"} is answered with {"lines", "last",
+Wire protocol, on a connection of kind `logs`: the request {"after", "since", "wait"} is answered with {"lines", "last",
 "end", "oldest"} or {"error"}, any number of times. `after` is the number of the last entry that was read, so nothing is
 lost or repeated when a connection breaks or a node restarts.
 """
@@ -31,23 +31,23 @@ from raftcluster.mail.maillog.files import LogPage
 from raftcluster.transport.ports import MessageStream
 
 MAILLOG_IDLE_SECONDS: Final = 900.0
-"""A member that reads this node's mail log may pause this long between two requests, since a person may be paging."""
+"""Idle timeout for a member that reads this node's mail log. It is long because a person may be using a pager."""
 
 
 FROM_THE_END: Final = -1
-"""As `after`: only entries that are written from now on."""
+"""Value of `after` that requests only the entries written after the request."""
 WAIT_SECONDS: Final = 5.0
-"""The longest time for which a node waits for new entries before it answers."""
+"""Maximum time that a node waits for new entries before it answers."""
 ANSWER_SECONDS: Final = 10.0
-"""A member may take this long for its answer, beyond the time for which it was asked to wait."""
+"""Timeout for a member's answer, in addition to the time that it was asked to wait."""
 RETRY_SECONDS: Final = 1.0
 HOLD_SECONDS: Final = 0.5
 PAGES: Final = 2
-"""Read ahead of each node."""
+"""Number of pages read ahead from each node."""
 BATCH: Final = 256
 
 Source = Callable[[int, float, float], LogPage]
-"""`(after, since, wait)` returns the next page of a node. Raises `RaftclusterError` if it does not answer."""
+"""Called with `(after, since, wait)` to get a node's next page. Raises `RaftclusterError` if there is no answer."""
 
 
 class Logged(NamedTuple):
@@ -58,7 +58,7 @@ class Logged(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """A node does not answer, for this reason; with an empty reason it answers again."""
+    """Notice that a node does not answer, and why. An empty `reason` means that it answers again."""
 
     node: str
     reason: str
@@ -71,7 +71,7 @@ class Batch(NamedTuple):
     notices: list[Notice]
 
     def to_value(self) -> dict[str, Value]:
-        """Return the plain form, in which `Client.logs` returns it."""
+        """Return the batch as plain values, the form in which `Client.logs` returns it."""
         entries = [[node, entry.record()] for node, entry in self.entries]
         return {"entries": entries, "notices": [[*each] for each in self.notices]}
 
@@ -80,15 +80,15 @@ class LineBatch(NamedTuple):
     """A `Batch` before it is parsed."""
 
     lines: bytes
-    """Each is a node's name, a tab, and a line of its log."""
+    """Concatenated lines, each consisting of a node's name, a tab, and a line of its log."""
     notices: list[Notice]
 
     def to_value(self) -> dict[str, Value]:
-        """Return the plain form, which a client gets."""
+        """Return the batch as plain values, for sending to a client."""
         return {"lines": self.lines, "notices": [[*each] for each in self.notices]}
 
     def parsed(self) -> Batch:
-        """Return the batch, without malformed lines."""
+        """Parse the lines into a `Batch`, dropping malformed ones."""
         pairs = (line.partition(b"\t") for line in self.lines.split(b"\n")[:-1])
         return Batch([Logged(node.decode(), entry) for node, _, line in pairs if (entry := parse(line))], self.notices)
 
@@ -102,14 +102,14 @@ Batches = Iterable[Batch | Mapping[str, Value]]
 
 
 def greylist_entries(batches: Batches) -> Iterator[Logged]:
-    """Return the entries without those of other protections, and of the log itself."""
+    """Return only the greylist's entries, without those of other protections or of the log itself."""
     return (each for batch in batches for each in to_batch(batch).entries if each.entry.category == GREYLISTING)
 
 
 def to_batch(given: Batch | Mapping[str, Value]) -> Batch:
-    """Return a batch, also in the plain form in which `Client.logs` returns it.
+    """Return `given` as a `Batch`, converting it from the plain form of `Client.logs` if necessary.
 
-    Fields of later versions are ignored.
+    Fields from later versions are ignored.
     """
     if isinstance(given, Batch):
         return given
@@ -121,7 +121,10 @@ def to_batch(given: Batch | Mapping[str, Value]) -> Batch:
 
 
 class MergedLog:
-    """Iterate over it once. It ends when the iterator is dropped, or `close` is called from any thread."""
+    """The merged mail logs of several nodes, as an iterable of batches.
+
+    Iterate over it only once. Reading stops when the iterator is dropped, or when any thread calls `close`.
+    """
 
     def __init__(
         self,
@@ -131,26 +134,26 @@ class MergedLog:
         closing: threading.Event,
         new_sources: Callable[[], Mapping[str, Source]] = dict,
     ) -> None:
-        """Begin to read the `sources`, which are keyed by the names of their nodes.
+        """Start reading the `sources`, which are keyed by node name.
 
-        Without `since`, a log that is followed begins with new entries, and any other with the oldest ones. `closing`
-        is set when the node closes, which ends the iteration. While the logs are followed, `new_sources` is called
+        Without `since`, reading starts with new entries if `follow` is set, and otherwise with the oldest ones.
+        `closing` is set when the node closes, which ends the iteration. While following, `new_sources` is called
         regularly, and returns the sources of the nodes that have joined since its last call.
         """
         self._new_sources = new_sources
         self._since, self._follow, self._closing = since, follow, closing
         self._created_at = time.time()
+        # Time of the last successful call of `new_sources`.
         self._looked_at = self._created_at
-        """The time of the last successful call of `new_sources`."""
         self._closed = threading.Event()
         self._notices: deque[Notice] = deque()
+        # Pages by node name. None follows the last page of existing entries.
         self._channels: dict[str, Queue[list[_Line] | None]] = {}
-        """Pages; None follows the last page of existing entries."""
         after = FROM_THE_END if follow and since is None else 0
         try:
             for name, source in sources.items():
                 self._start(name, source, after, since or 0.0)
-        except RuntimeError:  # no more threads: end those that were started
+        except RuntimeError:  # out of threads: stop those that were started
             self.close()
             raise
 
@@ -159,14 +162,14 @@ class MergedLog:
             yield from map(LineBatch.parsed, batches)
 
     def line_batches(self) -> Generator[LineBatch, None, None]:
-        """Yield the batches without parsing them. Use this in place of iterating over the log."""
+        """Yield the batches without parsing them. Use this instead of iterating over the log."""
         try:
             yield from self._batches()
         finally:
             self.close()
 
     def close(self) -> None:
-        """End the reading. A second call does nothing."""
+        """Stop reading. Idempotent."""
         self._closed.set()
 
     def _start(self, name: str, source: Source, after: int, since: float) -> None:
@@ -176,7 +179,7 @@ class MergedLog:
         threading.Thread(target=self._run, args=arguments, name=f"raftcluster-logs-{name}", daemon=True).start()
 
     def _follow_new_nodes(self) -> None:
-        """Begin to read the logs of the nodes that have joined."""
+        """Start reading the logs of newly joined nodes."""
         now = time.time()
         try:
             sources = self._new_sources()
@@ -184,7 +187,7 @@ class MergedLog:
             return
         for name, source in sources.items():
             since = self._created_at if self._since is None else self._since
-            if name in self._channels:  # A host that has joined again may still have entries that were read before.
+            if name in self._channels:  # A host that rejoined may still have entries that were already read.
                 since = max(since, self._looked_at)
             self._start(name, source, 0, since)
         self._looked_at = now
@@ -200,7 +203,7 @@ class MergedLog:
                 yield from self._batched(lines)
 
     def _batched(self, lines: Iterable[_Line]) -> Iterator[LineBatch]:
-        """Yield the lines in batches, of which the last may be empty."""
+        """Yield the lines in batches. The last batch may be empty."""
         batch: list[bytes] = []
         size = 0
         for _, line in lines:
@@ -274,7 +277,7 @@ class MergedLog:
                     return
 
     def _put(self, name: str, page: list[_Line] | None) -> bool:
-        """Returns False if the iteration is over."""
+        """Queue a page from node `name`, waiting for space. Return False if the iteration is over."""
         while not self._is_over():
             try:
                 self._channels[name].put(page, timeout=HOLD_SECONDS)
@@ -285,7 +288,7 @@ class MergedLog:
 
 
 class MemberSource:
-    """The log of another member, as a `Source`. It connects when it is called, and again after a connection broke."""
+    """Another member's log, as a `Source`. Connects on the first call, and again after the connection breaks."""
 
     def __init__(self, open_stream: Callable[[], MessageStream]) -> None:
         self._open_stream = open_stream
@@ -302,14 +305,14 @@ class MemberSource:
             raise
 
     def close(self) -> None:
-        """Disconnect. A second call does nothing."""
+        """Disconnect. Idempotent."""
         if self._stream is not None:
             self._stream.close()
             self._stream = None
 
 
 def serve(stream: MessageStream, source: Source) -> None:
-    """Send this node's log to a member until it disconnects. This blocks the thread of the stream."""
+    """Send this node's log to a member until it disconnects. Blocks the stream's thread."""
     while True:
         match stream.receive(MAILLOG_IDLE_SECONDS):
             case {"after": int(after), "since": int() | float() as since, "wait": int() | float() as wait}:

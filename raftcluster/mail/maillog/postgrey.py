@@ -1,10 +1,10 @@
-"""The greylist's entries as postgrey 1.37 and Postfix log them, for the programs that analyse those logs.
+"""Formats the greylist's entries as postgrey 1.37 and Postfix log them, for tools that analyze those logs.
 
     action=pass, reason=triplet found, delay=312, client_name=mx.example.net, client_address=192.0.2.7,
     sender=..., recipient=...
 
-These forms have no escapes. Spaces, angle brackets and what is not printable become `?`, so no value can begin a field
-or a line.
+These formats have no escaping. Spaces, angle brackets and unprintable characters become `?`, so that no value can start
+a new field or line.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 from raftcluster.mail.maillog.merge import Batches, greylist_entries
 
 PROGRAM: Final = "postgrey"
-"""The name by which analysers find the lines."""
+"""The program name by which log analyzers find the lines."""
 _WORD_CHARACTERS: Final = 320  # the longest address; four of them fit in a syslog message
 _REASONS: Final = {
     **dict.fromkeys(("known", "waited"), "triplet found"),
@@ -25,7 +25,7 @@ _REASONS: Final = {
     **dict.fromkeys(("allowed", "provider", "member"), "client whitelist"),
     **dict.fromkeys(("opted-out", "not-opted-in", "role"), "recipient whitelist"),
 }
-"""Reasons for which postgrey has no word keep their own."""
+"""postgrey's wording for each reason. Reasons that postgrey has no word for are logged unchanged."""
 
 
 def postgrey_lines(batches: Batches) -> Iterator[str]:
@@ -39,7 +39,7 @@ def postgrey_lines(batches: Batches) -> Iterator[str]:
 
 
 def postgrey_text(entry: MailLogEntry) -> str:
-    """Return the text of postgrey's message. Like postgrey it leaves out empty fields, and so the null sender."""
+    """Return the text of postgrey's message. Like postgrey, it omits empty fields, including the null sender."""
     is_deferred = entry.action in (REJECTED, NOT_VERIFIED)
     if entry.action == NOT_VERIFIED:
         reason = f"early-retry ({entry.seconds_left}s missing)"
@@ -60,7 +60,7 @@ def postgrey_text(entry: MailLogEntry) -> str:
 
 
 def reject_line(node: str, entry: MailLogEntry) -> str:
-    """Return a deferral as a line of Postfix's smtpd."""
+    """Format a deferral as a log line of Postfix's smtpd."""
     client, recipient = f"{_word(entry.client_name or 'unknown')}[{_word(entry.client)}]", _word(entry.recipient)
     return (
         f"{_head(node, entry, 'postfix/smtpd')}NOQUEUE: reject: RCPT from {client}: 450 4.2.0 <{recipient}>: "
@@ -70,7 +70,7 @@ def reject_line(node: str, entry: MailLogEntry) -> str:
 
 
 def _head(node: str, entry: MailLogEntry, program: str) -> str:
-    return f"{syslog_time(entry.time)} {_word(node)} {program}[0]: "  # Analysers expect a process id; the log has none.
+    return f"{syslog_time(entry.time)} {_word(node)} {program}[0]: "  # Analyzers expect a process id; the log has none.
 
 
 def _word(text: str) -> str:

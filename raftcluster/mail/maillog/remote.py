@@ -14,7 +14,7 @@ CALLS: Final = CallTable()
 
 
 class RemoteMailLog(ApiPart):
-    """`Node.maillog` in another process, for decisions of its own protections."""
+    """`Node.maillog` in another process, for logging the decisions of that process's own protections."""
 
     def write(self, /, category: str, action: str, **about: str | bytes) -> None:
         """See `MailLog.write`, which lists the other arguments."""

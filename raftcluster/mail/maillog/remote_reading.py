@@ -35,11 +35,11 @@ def _parsed_batches(extension: Any, *, since: float | None = None, follow: bool 
 
 _LINES: Final = CALLS.add(Call("logs.lines", run=_LineBatches, workers=False, right="change", is_stream=True))
 _PARSED: Final = CALLS.add(Call("logs", run=_parsed_batches, workers=False, right="change", is_stream=True))
-"""The call that older clients make, and the only one that older nodes have."""
+"""The call that older clients make, and the only one that older nodes support."""
 
 
 class LogCursor(RemoteCursor):
-    """The batches of `Client.logs`."""
+    """Cursor over the batches of `Client.logs`."""
 
     def __init__(self, client: NodeClient, since: float | None, follow: bool, *, own_only: bool = False) -> None:
         super().__init__(client, _LINES, {"since": since, "follow": follow} | ({"own_only": True} if own_only else {}))

@@ -1,4 +1,4 @@
-"""The entries of the mail log about certain clients, senders and recipients."""
+"""Filtering of mail log entries by client, sender and recipient."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ def select_logs(
     sender: str | None = None,
     recipient: str | None = None,
 ) -> Iterator[Mapping[str, Any]]:
-    """Keep those entries of a mail log that match all given patterns.
+    """Filter a mail log, keeping the entries that match all given patterns.
 
-    A pattern is written as a line in a file of the greylist's lists. An address is also found as it was before SRS or
-    BATV rewrote it, without its extension, and by both spellings of an international domain.
+    A pattern has the same syntax as a line in a file of the greylist's lists. An address is also found as it was before
+    SRS or BATV rewrote it, without its extension, and by both spellings of an international domain.
 
     Args:
         batches: The result of `Client.logs`.
@@ -34,10 +34,10 @@ def select_logs(
         recipient: The pattern for the recipient.
 
     Returns:
-        The same batches, each with its matching entries only.
+        The same batches, each with only its matching entries.
 
     Raises:
-        Rejected: A pattern is invalid. This is raised when the iteration begins.
+        Rejected: A pattern is invalid. This is raised when the iteration starts.
     """
     given = {"client": client, "sender": sender, "recipient": recipient}
     indexes = {about: _index(about, written) for about, written in given.items() if written is not None}
@@ -51,7 +51,7 @@ def _index(about: str, written: str) -> ListIndex:
         patterns = set(to_patterns(pattern, about))
     except Rejected as error:
         raise invalid(about, written, error.message) from error
-    with suppress(Rejected):  # What a wrapper holds may be no address.
+    with suppress(Rejected):  # The unwrapped text may not be an address.
         patterns.update(to_patterns(original_of(pattern), about))
     return ListIndex([ListEntry(ALLOW, kind, pattern, "", "", "", 0, None) for kind, pattern in patterns], 0)
 
@@ -62,7 +62,7 @@ def _is_match(indexes: Mapping[str, ListIndex], entry: Mapping[str, Any]) -> boo
             any(_has_entry(index, {**entry, about: form}) for form in forms_of(entry.get(about, "")))
             for about, index in indexes.items()
         )
-    except Rejected:  # It is about no mail, or has no client address.
+    except Rejected:  # The entry is not about a mail, or has no client address.
         return False
 
 

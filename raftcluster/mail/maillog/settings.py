@@ -18,19 +18,19 @@ from raftcluster.internal.arguments import is_address, spell_address, with_brack
 PREFIX: Final = "local/maillog/"
 SYSTEM: Final = "system"
 PORTS: Final = {"udp": 514, "tcp": 601, "tls": 6514}
-"""RFC 5426, 3.3; the registered port of syslog-conn, since RFC 6587 names none; RFC 5425, 4.1."""
+"""Default ports. UDP: RFC 5426, 3.3. TCP: that of syslog-conn, since RFC 6587 names none. TLS: RFC 5425, 4.1."""
 
 
 @dataclass(frozen=True, slots=True)
 class MailLogSettings:
-    """The constructor raises `Rejected` for values that are invalid, alone or together."""
+    """The mail log's settings. The constructor raises `Rejected` for invalid values or combinations."""
 
     enabled: bool = True
     """Write the mail log."""
     file_bytes: int = 16 * limits.MIB
-    """The size in bytes at which the next file is started. A file is also ended after a day."""
+    """The size in bytes at which a new file is started. A new file is also started after a day."""
     keep_bytes: int = 256 * limits.MIB
-    """The size in bytes of all files at which the oldest is deleted. It must be at least twice `file_bytes`."""
+    """The total size in bytes at which the oldest file is deleted. It must be at least twice `file_bytes`."""
     keep_days: int = 30
     """Days after which an entry is deleted, with the rest of its file."""
     export: str = ""
@@ -65,7 +65,7 @@ class MailLogSettings:
 
     @classmethod
     def of(cls, values: Mapping[str, Value]) -> Self:
-        """Return the settings with these keys and values. Raises `Rejected` for an unknown key."""
+        """Build the settings from configuration keys and values. Raises `Rejected` for an unknown key."""
         named: dict[str, Any] = {}
         for key, value in values.items():
             name = key.removeprefix(PREFIX)
@@ -77,11 +77,11 @@ class MailLogSettings:
         return cls(**named)
 
     def export_settings(self) -> tuple[str, ...]:
-        """Return the settings whose change needs a new connection."""
+        """Return the settings whose change requires a new export connection."""
         return tuple(value for name, value in self.values().items() if name.startswith("export"))
 
     def values(self) -> dict[str, Value]:
-        """Return the settings by their names."""
+        """Return the settings by name."""
         return asdict(self)
 
 

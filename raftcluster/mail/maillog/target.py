@@ -22,26 +22,26 @@ from raftcluster.transport.sockets import Socket
 DIAL_SECONDS: Final = 10.0
 FINISH_SECONDS: Final = 2.0
 PROBE_SECONDS: Final = 0.2
-"""The time for a host to report that its UDP port is closed, and the pause before a busy log daemon is tried again."""
+"""Time allowed for a host to report a closed UDP port, and the delay before retrying a busy log daemon."""
 DATAGRAM_PAUSE_SECONDS: Final = 0.002
-"""A backlog pauses this long after each group of datagrams, because a slow receiver drops them without a word."""
+"""Pause after each group of datagrams during a backlog, because a slow receiver drops them silently."""
 
 
 class ExportTarget(ABC):
-    """An open connection. Raises `OSError`."""
+    """An open connection to the receiver of the export. Its methods may raise `OSError`."""
 
     resend_seconds = 0.0
-    """Entries that were accepted this long ago have arrived."""
+    """Entries sent at least this many seconds ago are assumed to have arrived."""
     resend_bytes = 0
-    """So have entries before the last `resend_bytes`."""
+    """Entries followed by at least this many sent bytes are assumed to have arrived."""
     least_pause = 0.0
-    """In a backlog, the receiver needs this many seconds after each group of entries."""
+    """Minimum pause in seconds that the receiver needs after each group of entries during a backlog."""
 
     @abstractmethod
     def send(self, entries: Sequence[MailLogEntry], on_blocked: Callable[[], bool]) -> int:
-        """Send the entries; returns their size in bytes.
+        """Send the entries, and return their size in bytes.
 
-        While the receiver accepts nothing `on_blocked` is called repeatedly; if it returns False, sending is given up.
+        While the receiver accepts nothing, `on_blocked` is called repeatedly. If it returns False, the send is aborted.
         """
 
     @abstractmethod
@@ -49,11 +49,11 @@ class ExportTarget(ABC):
         """Return the reason why the connection has ended, or None."""
 
     def pending(self) -> int:
-        """Return the number of bytes at the end that the receiver's host has not acknowledged."""
+        """Return the number of sent bytes that the receiver's host has not acknowledged yet."""
         return 0
 
     def finish(self) -> bool:
-        """End the connection; returns True if the receiver has read everything."""
+        """Shut the connection down gracefully. Return True if the receiver has read everything."""
         return True
 
     def close(self) -> None:
@@ -87,7 +87,7 @@ class SyslogReceiver(ExportTarget):
         return size
 
     def _probe(self, datagram: bytes, on_blocked: Callable[[], bool]) -> None:
-        """Send the first datagram alone. A closed port is reported only after it, and the others would be lost."""
+        """Send the first datagram alone. A closed port is only reported afterward, and the others would be lost."""
         self._probed = True
         self._link.send([datagram], on_blocked)
         time.sleep(PROBE_SECONDS)

@@ -1,13 +1,14 @@
-"""The attempts of one deferred mail, found again in the mail log. This module is pure.
+"""Groups the attempts in the mail log into the waits of individual deferred mails. This module is pure.
 
-The log has no message id, because Postfix asks before the message arrives. Nor does the triplet do: the longest waits
-are those of mail whose retries the greylist did not recognise. So an attempt continues a wait with the same sender and
-recipient if
+The log has no message id, because Postfix asks before the message arrives. The triplet is no substitute: the longest
+waits are those of mail whose retries the greylist did not recognize. An attempt therefore continues a wait with the
+same sender and recipient if
 
 1. it comes from a network or pool that has tried before; or
-2. the greylist has taken it for a retry; or
-3. it is deferred as new, and both clients have a mail server's name or neither has. So a bot that has forged a sender
-   does not lengthen the wait of the true one. Bounces have no sender to go by, and are not joined in this way.
+2. the greylist treated it as a retry; or
+3. it is deferred as new, and either both clients have a mail server's name or neither does. This keeps a bot that
+   forges a sender from lengthening the real sender's wait. Bounces have no sender to go by, and are not joined in this
+   way.
 """
 
 from __future__ import annotations
@@ -27,16 +28,16 @@ from raftcluster.mail.greylist.machine.rules import network_of, normal_recipient
 from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 
 REPORT_WAITS: Final = 75_000
-"""A report follows this many deferred mails at once. Each takes 650 bytes."""
+"""Maximum number of deferred mails that a report tracks at a time. Each takes 650 bytes."""
 REPORT_ORIGINS: Final = 64
-"""A report looks for a mail's earlier attempts in this many networks and pools. Only a botnet has more."""
+"""Maximum number of networks and pools in which a report looks for a mail's earlier attempts. Only botnets use more."""
 
 
 DEFERRALS: Final = (REJECTED, NOT_VERIFIED)
 RETRY_HOURS: Final = 4
-"""A mail counts as waiting for this long after its last attempt. After that, it never came back."""
+"""How long a mail counts as waiting after its last attempt. After that, it counts as never having come back."""
 SILENCE_SECONDS: Final = 48 * 3_600
-"""After this long without an attempt, the next one is another mail."""
+"""Time without an attempt after which the next attempt counts as a different mail."""
 
 
 @dataclass(slots=True, eq=False)
@@ -48,7 +49,7 @@ class MailWait:
     first: str
     """The first attempt's client, client name, sender and recipient, as JSON. The whole entry would take a kilobyte."""
     pool: str
-    """The organisation of the first client; empty unless that has a mail server's name."""
+    """The first client's organization. Empty unless that client has a mail server's name."""
     last: float = 0.0
     attempts: int = 0
     has_passed: bool = False
@@ -58,7 +59,7 @@ class MailWait:
     With `retry` there is no cause but the sender's schedule.
     """
     origins: tuple[str, ...] = ()
-    """The networks and pools that have tried; the first names the client."""
+    """The networks and pools that have made attempts. The first one identifies the client."""
 
     @property
     def seconds(self) -> int:
@@ -72,7 +73,7 @@ class MailWait:
         elif entry.degraded and entry.reason not in ("new", "early"):
             self.why = "unavailable"
         elif self.attempts and self.why in ("retry", "early"):
-            if entry.action == NOT_VERIFIED or entry.time - self.last < 1:  # Attempts of one moment are all `new`.
+            if entry.action == NOT_VERIFIED or entry.time - self.last < 1:  # Simultaneous attempts are all `new`.
                 self.why = "early"
             else:
                 self.why = "forgotten" if origins[-1] in self.origins else "restarted"
@@ -82,7 +83,7 @@ class MailWait:
 
 
 class OpenWaits:
-    """The mail that has not passed yet. Takes the greylist's entries in the order of time."""
+    """The deferred mails that have not passed yet. Feed it the greylist's entries in chronological order."""
 
     def __init__(self) -> None:
         self._by_envelope: dict[int, list[MailWait]] = {}
@@ -93,7 +94,7 @@ class OpenWaits:
         return iter(self._by_age)
 
     def add(self, node: str, entry: MailLogEntry) -> MailWait | None:
-        """Return the wait that the entry begins, continues or ends, or None for mail that passes at once."""
+        """Return the wait that the entry starts, continues or ends, or None for mail that passes immediately."""
         envelope = hash(envelope_of(entry))
         if entry.action not in DEFERRALS and envelope not in self._by_envelope:
             return None
@@ -114,7 +115,7 @@ class OpenWaits:
         return wait
 
     def expire(self, now: float) -> Iterator[MailWait]:
-        """Remove and yield the waits that have been silent for too long, and the oldest beyond the limit."""
+        """Remove and yield the waits that have been idle for too long, and the oldest ones beyond the size limit."""
         while oldest := next(iter(self._by_age), None):
             if now - oldest.last < SILENCE_SECONDS:
                 if len(self._by_age) <= REPORT_WAITS:
@@ -131,12 +132,12 @@ class OpenWaits:
 
 
 def is_retry_overdue(last_attempt: float, now: float) -> bool:
-    """Say whether a mail that has not passed counts as one that never came back. The times are in seconds."""
+    """Return whether a mail that has not passed counts as never having come back. Times are in seconds."""
     return now - last_attempt >= RETRY_HOURS * 3_600
 
 
 def _continued(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: list[str]) -> MailWait | None:
-    """Return the latest wait that the entry belongs to, by the three rules at the top of this file."""
+    """Return the latest wait that the entry belongs to, by the three rules in the module's docstring."""
     waits = waits[-REPORT_ORIGINS:]
     found = [each for each in waits if any(origin in each.origins for origin in origins)]
     alike = [each for each in waits if bool(each.pool) == bool(pool)]

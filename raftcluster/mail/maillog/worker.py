@@ -1,7 +1,7 @@
-"""The mail log in a worker. Mail matters more than its log, so no entry waits long for the node.
+"""The mail log in a worker. Mail matters more than its log, so a write never waits long for the node.
 
-An entry that the node does not take goes into the `WorkerBacklog`, and so do further ones until the node answers
-again. Those for which the backlog has no room are counted, and the node logs their number as `Dropped`.
+An entry that cannot be delivered to the node goes into the `WorkerBacklog`, as do further ones until the node answers
+again. Entries that do not fit in the backlog are counted, and the node logs their number as `Dropped`.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.maillog.remote import COUNT_DROPPED, WRITE, RemoteMailLog
 
 WRITE_SHARE: Final = 0.25
-"""The caller waits for the node's answer for this share of the usual deadline."""
+"""Share of the usual call deadline for which the caller waits for the node's answer."""
 WRITE_PATIENCE_SECONDS: Final = 0.1
-"""The caller waits this long for a node that is down."""
+"""How long the caller waits for a node that is down."""
 
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 
 
 class WorkerMailLog(RemoteMailLog):
-    """`Node.maillog` in a worker. Any thread may call it, and so may a callback."""
+    """`Node.maillog` in a worker. May be called from any thread, and from callbacks."""
 
     def _send(self, entry: dict[str, Value]) -> None:
         connection = self._client.connection()

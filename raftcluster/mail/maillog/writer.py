@@ -1,10 +1,10 @@
 """The mail log's writer: a bounded queue and a thread.
 
 Checks only append to the queue; they take no lock, encode nothing and never wait for the disk. The thread gathers
-entries for `GATHER_SECONDS` and writes them in small groups, because it holds the interpreter while it encodes. Entries
-that find the queue full or the disk failing are dropped and counted; a `Dropped` entry reports them, and their numbers
-are left out. The files are synced every second. Only entries up to `durable` may leave the node: the numbers of later
-ones are used again after a power failure.
+entries for `GATHER_SECONDS` and writes them in small groups, because it holds the GIL while it encodes. If the queue is
+full or the disk fails, entries are dropped and counted; a `Dropped` entry reports them, and their numbers are skipped.
+The files are synced every second. Only entries up to `durable` may leave the node, because the numbers of later ones
+are reused after a power failure.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from raftcluster.mail.maillog.files import Appender
 from raftcluster.mail.maillog.settings import MailLogSettings
 
 MAILLOG_QUEUE: Final = 32_768
-"""This many decisions may wait for the writer, which is some seconds at full load. More are dropped and counted."""
+"""Queue capacity, enough for a few seconds at full load. On overflow, new entries are dropped and counted."""
 MAILLOG_GROUP: Final = 256
-"""This many lines are written at once, which blocks the interpreter's other threads for 0.3 ms."""
+"""Number of lines written in one go, which blocks the interpreter's other threads for 0.3 ms."""
 MAILLOG_RESERVE_BYTES: Final = 64 * MIB
-"""With less free disk space nothing is logged, because the replicated tables need the space more."""
+"""Free disk space below which nothing is logged, because the replicated tables need the space more."""
 
 assert limits.DISK_RESERVE_BYTES < MAILLOG_RESERVE_BYTES, "The mail log does not fill the disk."
 
@@ -55,7 +55,7 @@ def free_bytes(folder: Path) -> int:
 
 
 class MailLogWriter(Background):
-    """Writes the mail log. Any thread may use it, but the tick thread may call only `put`, which never waits."""
+    """Writes the mail log. Any thread may use it, but the tick thread may call only `put`, which never blocks."""
 
     def __init__(
         self,
@@ -66,9 +66,9 @@ class MailLogWriter(Background):
         free_bytes: Callable[[Path], int] = free_bytes,
         is_date_certain: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Begin to write to `folder`. Raises `OSError` if its files cannot be read.
+        """Prepare to write to `folder`. Raises `OSError` if its files cannot be read.
 
-        `on_durable` is called after each sync that has made entries durable. `is_date_certain` is for the `Appender`.
+        `on_durable` is called after each sync that made entries durable. `is_date_certain` is passed to the `Appender`.
         """
         super().__init__("maillog", first_pause=RETAIN_SECONDS)
         self._appender = Appender(folder, settings, is_date_certain)
@@ -76,12 +76,11 @@ class MailLogWriter(Background):
         self.durable = self._appender.last
         """The number of the newest durable entry."""
         self.dropped = 0
-        """The number of entries dropped since the start."""
+        """The number of entries dropped since startup."""
+        # How many of the dropped entries the log has reported. Used only by the thread.
         self._reported = 0
-        """The number of those that the log has reported. Used by the thread only."""
         self._queue: deque[MailLogEntry | Decision] = deque()
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
-        """This lock guards `dropped`."""
+        self._lock = threading.RLock()  # Guards `dropped`. Reentrant, as a signal handler may call the writer.
         self._write_error = ""
         self._sync_error = ""
         self._logged_at = 0.0
@@ -99,18 +98,18 @@ class MailLogWriter(Background):
 
     @property
     def unsure(self) -> int:
-        """The number of entries since the start that may be lost because a sync failed."""
+        """The number of entries since startup that may be lost because a sync failed."""
         return self._appender.unsure
 
     @property
     def trouble(self) -> str:
-        """The reason why nothing is written now, or a warning about earlier losses; else empty."""
+        """Why nothing is being written, or a warning about earlier losses. Empty if there is no problem."""
         if self._write_error or not self.unsure:
             return self._write_error
         return f"{self.unsure} entries may be lost: the disk has failed, {self._sync_error}"
 
     def put(self, *entries: MailLogEntry | Decision) -> None:
-        """Queue entries."""
+        """Queue entries without blocking. Those that do not fit are dropped and counted."""
         room = 0 if self._closed.is_set() else max(0, MAILLOG_QUEUE - len(self._queue))
         if room < len(entries):
             self._drop(len(entries) - room)
@@ -120,18 +119,18 @@ class MailLogWriter(Background):
         self._bell.ring()
 
     def note_dropped(self, count: int) -> None:
-        """Count and report entries that were dropped before they came here."""
+        """Count and report entries that were dropped before they reached the writer."""
         self._drop(count)
         self._bell.ring()
 
     def configure(self, settings: MailLogSettings) -> None:
-        """Use other settings from now on."""
+        """Apply new settings."""
         self._settings = settings
         self._next_check = 0.0
         self._wake_thread()
 
     def flush(self, seconds: float = 10.0) -> bool:
-        """Wait until all queued entries are durable or dropped; False after `seconds`."""
+        """Wait until all queued entries are durable or dropped. Return False if `seconds` pass first."""
         with self._synced:
             self._next_sync = 0.0
             self._wake_thread()
