@@ -1,4 +1,4 @@
-"""Offers the calls behind `raftcluster postfix lines` and `raftcluster postfix check`."""
+"""The functions behind `raftcluster postfix lines` and `raftcluster postfix check`."""
 
 from __future__ import annotations
 
@@ -24,31 +24,31 @@ OLDEST_POSTFIX = (3, 0)
 
 
 def postfix_lines(use: PostfixUse, directory: str | os.PathLike[str] | None = None) -> list[str]:
-    """Return the commands that give this host's Postfix what it lacks for the features in use. None of them is run.
+    """Return the commands that add what this host's Postfix lacks for the features in use. None of them is run.
 
     Args:
         use: The features, with the node's addresses.
         directory: The directory of main.cf, if it is not Postfix's default.
 
     Returns:
-        Lines for sh: commands and comments. There are none if nothing is lacking. Postfix needs a reload after them.
-        A feature that cannot be added safely gets no commands, but a comment that begins with `# For you to do`.
+        Lines for sh: commands and comments. The list is empty if nothing is missing. Reload Postfix after running them.
+            A feature that cannot be added safely gets no commands, but a comment that starts with `# For you to do`.
 
     Raises:
-        Refusal: Postfix is missing or too old, its configuration cannot be read, or no lacking feature can be added.
+        Refusal: Postfix is missing or too old, its configuration cannot be read, or no missing feature can be added.
     """
     return edits_for(use, directory).lines
 
 
 def edits_for(use: PostfixUse, directory: str | os.PathLike[str] | None) -> Edits:
-    """Return the lines of `postfix_lines`, together with the reasons for which features have got none."""
+    """Return the lines of `postfix_lines`, together with the reasons why any feature got no commands."""
     configuration = read_configuration(directory)
     if configuration is None:
         raise Refusal("this host has no Postfix with a main.cf", subject="postconf", remedy="install Postfix first")
     if configuration.version < OLDEST_POSTFIX:
         version = configuration.value("mail_version")
         raise Refusal(f"Postfix {version} is too old for these lines", subject="postconf", remedy="use 3.0 or later")
-    # The commands have `postconf` rewrite entries of master.cf, which could garble one with a mistake in it.
+    # The commands make `postconf` rewrite entries of master.cf, which could garble an entry that has a mistake.
     for server in paths.servers(configuration):
         mistake = next(syntax.entry_mistakes(server), None)
         if mistake is not None:
@@ -70,10 +70,11 @@ def edits_for(use: PostfixUse, directory: str | os.PathLike[str] | None) -> Edit
 
 
 def _joint_refusal(refusals: list[Refusal]) -> Refusal:
-    """Return one error that reads like all of these in a row. A reason that several features share is given once."""
+    """Combine several refusals into one error. A reason that several features share is given only once."""
     refusal_by_text = {str(refusal): refusal for refusal in refusals}
     *earlier, last = refusal_by_text.values()
-    # The text of a refusal includes its remedy. The last one's remedy is left out here, since it becomes the new one's.
+    # A refusal's text includes its remedy. The last one's remedy is omitted here, since it becomes the new error's
+    # remedy.
     reasons = [str(refusal) for refusal in earlier]
     reasons.append(last.message)
     return Refusal("; ".join(reasons), subject=last.subject, remedy=last.remedy)
@@ -82,7 +83,7 @@ def _joint_refusal(refusals: list[Refusal]) -> Refusal:
 def check_postfix(use: PostfixUse, directory: str | os.PathLike[str] | None = None) -> list[Finding] | None:
     """Find the settings of this host's Postfix that defeat a feature in use.
 
-    This reads only the configuration. The command `postfix check` also greets the ports of the running Postfix.
+    This reads only the configuration. The command `postfix check` also connects to the ports of the running Postfix.
 
     Args:
         use: The features, with the node's addresses.
@@ -101,7 +102,7 @@ def check_postfix(use: PostfixUse, directory: str | os.PathLike[str] | None = No
 
 
 def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
-    """Return the findings about a configuration that has been read, each once and errors first."""
+    """Return the findings for an already loaded configuration, deduplicated and with errors first."""
     findings = []
     for mistake in syntax.all_mistakes(configuration):
         if use.policy or use.quarantine:
@@ -110,7 +111,7 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
         findings += greylisting_check.check(configuration, use.policy)
     if use.files is not None:
         for fault in check_tables(configuration, use.files):
-            # These are of a subclass with further fields, which the callers do not get.
+            # Convert to plain findings: the subclass has extra fields that callers should not get.
             findings.append(Finding(fault.level, fault.feature, fault.setting, fault.problem, fault.remedy))
     elif use.has_no_files:
         findings += check_without_folder(configuration)
@@ -123,7 +124,7 @@ def findings_in(configuration: Configuration, use: PostfixUse) -> list[Finding]:
 
 
 def _finding_about(mistake: syntax.Mistake, use: PostfixUse) -> Finding:
-    """Return a typing error as a finding, which is only a warning if Postfix may understand the setting after all."""
+    """Convert a typo to a finding. It is only a warning if Postfix may understand the setting after all."""
     feature = first_feature(use)
     remedy = "Correct it, and reload Postfix."
     if mistake.is_certain:
@@ -134,7 +135,7 @@ def _finding_about(mistake: syntax.Mistake, use: PostfixUse) -> Finding:
 
 
 def first_feature(use: PostfixUse) -> Literal["greylisting", "tables", "quarantine"]:
-    """Return the feature under which a finding is listed that concerns all mail."""
+    """Return the feature under which to list a finding that affects all mail."""
     if use.policy:
         return "greylisting"
     if use.quarantine:
@@ -143,5 +144,5 @@ def first_feature(use: PostfixUse) -> Literal["greylisting", "tables", "quaranti
 
 
 def in_order(findings: list[Finding]) -> list[Finding]:
-    """Return the findings, each once and errors first."""
+    """Return the findings without duplicates, errors first."""
     return sorted(dict.fromkeys(findings), key=lambda finding: finding.level != "error")

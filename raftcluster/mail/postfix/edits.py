@@ -1,4 +1,4 @@
-"""Turns the settings that a site should have into commands for sh."""
+"""Turns the settings that a site should have into shell commands."""
 
 from __future__ import annotations
 
@@ -12,39 +12,39 @@ from raftcluster.mail.postconf import Configuration, MasterService
 
 
 class Edits:
-    """Collects commands, and leaves out each that would change nothing.
+    """Collects shell commands, omitting those that would change nothing.
 
-    Every command sets a whole value, so running them twice does no more than running them once. A *setting* is a
-    parameter of main.cf, or a service's own as `smtp/inet/NAME`.
+    Every command sets a whole value, so running them is idempotent. A *setting* is a parameter of main.cf, or a
+    service's override, written as `smtp/inet/NAME`.
     """
 
     def __init__(self, configuration: Configuration, *, names_directory: bool) -> None:
         """With `names_directory`, each command gets `-c` and the directory of the configuration."""
         self._configuration = configuration
         self._postconf = ["postconf", "-c", str(configuration.directory)] if names_directory else ["postconf"]
+        # The new text of each setting that the commands change, and the entry of each new service.
         self._changed: dict[str, str] = {}
-        """This maps each setting that the commands change to its new text, and each new service to its entry."""
         self._heading: str | None = None
         self.lines: list[str] = []
         self.refusals: list[Refusal] = []
-        """These say why a feature has got no commands."""
+        """The reasons why features got no commands."""
         self.remarks: list[str] = []
-        """The administrator has to see these comments even if the lines go straight to sh."""
+        """Comments that the administrator must see even if the lines are piped straight to sh."""
 
     @property
     def main_cf(self) -> dict[str, str]:
-        """Return the parameters of main.cf that the commands set."""
+        """The parameters of main.cf that the commands set."""
         return {name: text for name, text in self._changed.items() if "/" not in name}
 
     @property
     def master_commands(self) -> list[str]:
-        """Return the commands that change master.cf."""
+        """The commands that change master.cf."""
         program = shlex.join(self._postconf)
         return [line for line in self.lines if line.startswith((f"{program} -P", f"{program} -M"))]
 
     @contextmanager
     def all_or_none(self, feature: str) -> Iterator[None]:
-        """If the block raises `Refusal`, put a comment with the reason in the place of its commands."""
+        """If the block raises `Refusal`, replace its commands with a comment that gives the reason."""
         lines_before = list(self.lines)
         remarks_before = list(self.remarks)
         changed_before = dict(self._changed)
@@ -58,11 +58,11 @@ class Edits:
             self.note(f"For you to do: {feature} gets no commands, because {refusal}")
 
     def explain(self, heading: str) -> None:
-        """Put this comment before the next command, unless another comment takes its place first."""
+        """Put this comment before the next command, unless another heading replaces it first."""
         self._heading = heading
 
     def note(self, text: str) -> None:
-        """Add a comment. Its text may come from a shared table, so it must not steer the terminal."""
+        """Add a comment. Unprintable characters are escaped, since the text may come from a shared table."""
         comment = "# "
         for character in " ".join(text.split()):
             if character.isprintable():
@@ -72,17 +72,17 @@ class Edits:
         self.lines.append(comment)
 
     def remark(self, text: str) -> None:
-        """Add a comment that is also one of `remarks`, unless it is there already."""
+        """Add a comment, and also record it in `remarks`, unless it is already there."""
         if text not in self.remarks:
             self.remarks.append(text)
             self.note(text)
 
     def written(self, setting: str) -> str:
-        """Return a setting as it will be after the commands so far, with its `$name`s left in."""
+        """Return a setting as it will be after the commands so far, with `$name` references unexpanded."""
         return self._changed.get(setting, self._configuration.as_written(setting))
 
     def set(self, setting: str, text: str) -> None:
-        """Give a setting this text. `postconf -P` takes no spaces, so a text with any goes through main.cf."""
+        """Set a setting to `text`. `postconf -P` accepts no spaces, so an override with any goes through main.cf."""
         if self._has_text(setting, text):
             return
         if "/" not in setting:
@@ -93,7 +93,7 @@ class Edits:
             self._changed[setting] = text
         else:
             stand_in = _stand_in(setting)
-            # After an earlier edit, the text refers to the stand-in already, and a parameter must not refer to itself.
+            # After an earlier edit, the text already refers to the stand-in, and a parameter must not refer to itself.
             self.set(stand_in, text.replace(f"${stand_in}", self.written(stand_in)))
             self.set(setting, f"${stand_in}")
 
@@ -102,12 +102,12 @@ class Edits:
         self.set(f"{service.key}/{name}", text)
 
     def inherit(self, service: MasterService, name: str) -> None:
-        """Have a service take a parameter from main.cf again."""
+        """Remove a service's override, so that it inherits the parameter from main.cf again."""
         if name in service.overrides:
             self._add_postconf("-PX", f"{service.key}/{name}")
 
     def insert(self, setting: str, offset: int, items: str) -> None:
-        """Put items into a list, at the beginning of an item or at the end. The rest of its text stays as it is."""
+        """Insert items into a list at `offset`: the start of an item, or the end. The other text is unchanged."""
         text = self.written(setting)
         comma = "," if "/" in setting else ", "  # With a space, an override would have to go through main.cf.
         if offset < len(text):
@@ -117,11 +117,11 @@ class Edits:
             self.set(setting, comma.join(parts))
 
     def append(self, setting: str, items: str) -> None:
-        """Put items at the end of a list."""
+        """Append items to a list."""
         self.insert(setting, len(self.written(setting)), items)
 
     def service(self, entry: str) -> MasterService:
-        """Return the service of this line of master.cf, which is set unless the site has it with the same daemon."""
+        """Return the service for a master.cf line. The line is added unless the service exists with the same daemon."""
         name, kind, *_, command = entry.split()
         service = self._configuration.services.get(f"{name}/{kind}")
         if service is None or service.command != command:
@@ -132,7 +132,7 @@ class Edits:
         return service
 
     def write_file(self, path: str, line: str) -> None:
-        """Write a file of one line, which Postfix's daemons can read."""
+        """Add a command that writes a one-line file, readable by Postfix's daemons."""
         self._add_command(f"printf '%s\\n' {shlex.quote(line)} > {shlex.quote(path)} && chmod 644 {shlex.quote(path)}")
 
     def _has_text(self, setting: str, text: str) -> bool:
@@ -155,6 +155,6 @@ class Edits:
 
 
 def _stand_in(setting: str) -> str:
-    """Return the name of the parameter in main.cf that holds the text of a service's own setting."""
+    """Return the name of the main.cf parameter that holds the text of a service's override."""
     service, _, name = setting.rsplit("/", 2)
     return re.sub(r"\W+", "_", f"raftcluster_{service}_{name}")

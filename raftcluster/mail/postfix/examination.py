@@ -1,6 +1,6 @@
-"""Runs the check that an administrator asks for. It adds to the node's own what only the running host can show.
+"""The check that an administrator requests. It extends the node's own check with what only the live host can show.
 
-It also says what it has seen, and what it could not judge. Begin with `examine`.
+It also reports what it observed, and what it could not assess. Start with `examine`.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from raftcluster.mail.postfix.table_text import FILE_TABLE_TYPES, read_entries
 from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, to_endpoint
 
 _SAMPLE_MARKS: Final = ("X-Spam: Yes", "X-Spam-Flag: YES")
-"""A rule for marked mail is tried on these headers."""
+"""Sample headers on which a rule for marked mail is tested."""
 _MIN_PATTERN_SIMILARITY: Final = 0.85
-"""A pattern that is more similar than this to the one of `postfix lines` is taken to be a copy of it."""
+"""Similarity to the pattern of `postfix lines` above which a pattern is considered a copy of it."""
 _MIN_NAME_SIMILARITY: Final = 0.9
-"""An unknown parameter that is this similar to a known one is taken for a typing error."""
+"""Similarity to a known parameter at which an unknown parameter is considered a typo."""
 _DEEP_TEST_PARAMETERS: Final = (
     "postscreen_bare_newline_enable",
     "postscreen_non_smtp_command_enable",
@@ -47,7 +47,7 @@ _SEE_LOG_REMEDY: Final = "Look for `fatal` and `warning` in Postfix's log."
 
 @dataclass(slots=True)
 class Examination:
-    """Holds the result of the check. `seen` and `unjudged` have whole sentences."""
+    """The result of the check. `seen` and `unjudged` contain whole sentences."""
 
     findings: list[Finding]
     seen: list[str] = field(default_factory=list)
@@ -63,7 +63,7 @@ def examine(use: PostfixUse, directory: str | os.PathLike[str] | None = None) ->
 
 
 class _Examiner:
-    """Collects the findings of one check, what it has seen, and what it could not judge."""
+    """Collects the findings of one check, its observations, and what it could not assess."""
 
     def __init__(self, configuration: Configuration, use: PostfixUse) -> None:
         self._configuration = configuration
@@ -106,7 +106,7 @@ class _Examiner:
             self._unjudged.append(f"The instance in {directory} needs a check of its own.")
         if self._greet_ports():
             self._greet_policy_services()
-        # Servers that share a list give rise to the same sentences, and each is kept once.
+        # Servers that share a list produce the same sentences, so deduplicate them.
         seen = list(dict.fromkeys(self._seen))
         unjudged = list(dict.fromkeys(self._unjudged))
         return Examination(in_order(self._findings), seen, unjudged)
@@ -117,7 +117,7 @@ class _Examiner:
     # These methods read the configuration.
 
     def _describe_greylisting(self, entrance: MasterService, policy: str) -> None:
-        """Note where the entrance asks the policy server, and which mail may never get there."""
+        """Record where the entrance queries the policy server, and which mail may never get that far."""
         for *before, last in policy_services.ways_to_greylist(self._configuration, entrance, policy):
             if last.table:
                 self._unjudged.append(f"The table {last.table} chooses which mail is greylisted.")
@@ -141,7 +141,7 @@ class _Examiner:
             self._unjudged.append(f"If the milter {milter} greylists, too, senders wait twice.")
 
     def _describe_deep_tests(self) -> None:
-        """Note postscreen's tests after the greeting, after which even a good client has to connect again."""
+        """Record postscreen's after-greeting tests, which force even a good client to reconnect."""
         for port in paths.smtp_ports(self._configuration):
             tests = [name for name in _DEEP_TEST_PARAMETERS if self._configuration.is_on(name, port)]
             if port.command == "postscreen" and tests:
@@ -151,7 +151,7 @@ class _Examiner:
                 )
 
     def _describe_correspondents(self, policy: str) -> None:
-        """Note it if no SMTP server reports outgoing mail, from which the node learns whose replies may pass."""
+        """Record a remark if no SMTP server reports outgoing mail, from which the node learns correspondents."""
         servers = paths.servers(self._configuration)
         if not any(policy_services.reports_outgoing(self._configuration, server, policy) for server in servers):
             self._seen.append(
@@ -160,7 +160,7 @@ class _Examiner:
             )
 
     def _describe_holding(self, entrance: MasterService, quarantine: str) -> None:
-        """Note who is taken to mark the entrance's mail, and which rules hold it."""
+        """Record what is assumed to mark the entrance's mail, and which rules hold it."""
         node = to_endpoint(quarantine)
         release = to_endpoint(self._use.release)
         route = filter_rules.route(self._configuration, entrance, node, release, self._use.marked_by)
@@ -173,7 +173,7 @@ class _Examiner:
             self._try_rule(rule)
 
     def _try_rule(self, rule: filter_rules.Rule) -> None:
-        """Have `postmap` try a rule on the usual marks, which shows whether its pattern was copied wrongly."""
+        """Test a rule on the usual marks with `postmap`, to detect a pattern that was copied incorrectly."""
         similarity = difflib.SequenceMatcher(None, rule.pattern, filter_rules.MARK).ratio()
         if similarity <= _MIN_PATTERN_SIMILARITY:
             return  # The site has its own pattern, which may be meant for other headers.
@@ -192,16 +192,16 @@ class _Examiner:
                     yield server, restriction
 
     def _look_at_tables(self) -> None:
-        """Report the access tables whose files are missing, and note those that cannot be read."""
+        """Report the access tables whose files are missing, and record those that cannot be read."""
         setting_by_table = {}
         for _, restriction in self._restrictions_in_force():
             if restriction.table:
                 setting_by_table[restriction.table] = restriction.setting
         for table, setting in setting_by_table.items():
             kind, _, name = table.removeprefix("proxy:").partition(":")
-            # For an indexed table, Postfix opens the file that `postmap` has made, and not the source.
+            # For an indexed table, Postfix opens the file that `postmap` built, not the source.
             path = name + INDEX_ENDINGS.get(self._configuration.opened_type(kind), "")
-            # The shared tables have a check of their own.
+            # The shared tables have their own check.
             is_shared = self._use.files is not None and Path(name).is_relative_to(self._use.files)
             if kind in FILE_TABLE_TYPES and name.startswith("/") and not is_shared and is_missing(path):
                 problem = f"The file {path} does not exist, so mail that needs it is deferred."
@@ -210,28 +210,28 @@ class _Examiner:
                 self._unjudged.append(f"The table {table} was not read. It may exempt mail, or send it to a filter.")
 
     def _look_for_mistyped_names(self) -> None:
-        """Report the names that `postconf` calls unused or undefined, if they are nearly those of other parameters."""
+        """Report the names that `postconf` calls unused or undefined, if they closely resemble other parameters."""
         known_names = list(self._configuration.parameters)
         for name in self._configuration.unused:
             if intended := _similar_name(name, known_names):
                 problem = "Postfix ignores this parameter."
                 self._add_finding("warning", name, problem, f"Write {intended}, or remove it.")
         for name in self._configuration.undefined:
-            # A parameter of the site's own is unused if the only reference to it is mistyped.
+            # A site-defined parameter is unused if the only reference to it is mistyped.
             if intended := _similar_name(name, known_names + self._configuration.unused):
                 problem = "Nothing sets this parameter, so it is empty."
                 self._add_finding("warning", name, problem, f"Compare it with {intended}.")
 
-    # These methods ask the running programs.
+    # These methods probe the running programs.
 
     def _greet_ports(self) -> bool:
-        """Greet the SMTP ports, and return True if this instance of Postfix runs."""
+        """Probe the SMTP ports, and return True if this instance of Postfix is running."""
         configuration = self._configuration
         ports = [port for port in paths.smtp_ports(configuration) if self._can_greet(port)]
         if not ports:
             return False
         answers = []
-        # Without this file, the instance does not run, and whatever answers at its ports is another program.
+        # Without this file, the instance is not running, and whatever answers on its ports is another program.
         if not is_missing(Path(configuration.value("queue_directory"), "pid", "master.pid")):
             with ThreadPool(len(ports), "raftcluster-postfix-ports") as pool:
                 answers = list(pool.map(self._greet, ports))
@@ -243,7 +243,7 @@ class _Examiner:
         return True
 
     def _judge_answer(self, port: MasterService, answer: tuple[int, str] | OSError) -> None:
-        """Report a port that does not answer. A refusal is an error only at the port for released mail."""
+        """Report a port that does not answer. An SMTP rejection is an error only on the port for released mail."""
         if isinstance(answer, ConnectionRefusedError):
             self._add_finding("error", port.key, "Postfix does not listen at this port.", "Run `postfix reload`.")
             return
@@ -259,7 +259,7 @@ class _Examiner:
             self._seen.append(f"{port.key} answers with {code}.")
 
     def _can_greet(self, port: MasterService) -> bool:
-        """Return True for a port that speaks plain SMTP from the start. For any other, note why it is left out."""
+        """Return True for a port that speaks plain SMTP from the start. Otherwise, record why it is skipped."""
         if self._configuration.is_on("smtpd_tls_wrappermode", port):
             reason = "it begins with TLS"
         elif self._configuration.value(f"{port.command}_upstream_proxy_protocol", port):
@@ -276,7 +276,7 @@ class _Examiner:
         return self._use.quarantine is not None and port == release_port and to_endpoint(port.name).is_loopback
 
     def _greet(self, port: MasterService) -> tuple[int, str] | OSError:
-        """Return the port's answer, or the error that has prevented one. This runs on a thread of the pool."""
+        """Return the port's answer, or the error that prevented one. Runs on a pool thread."""
         try:
             address = probes.address_of(self._configuration, port)
             return probes.greet(address, tries_recipient=self._is_for_release(port))
@@ -284,7 +284,7 @@ class _Examiner:
             return error
 
     def _greet_policy_services(self) -> None:
-        """Try each policy service that mail can reach. A question that several servers share is tried once."""
+        """Probe each policy service that mail can reach. A check that several servers share is probed only once."""
         server_by_question = {}
         for server, restriction in self._restrictions_in_force():
             if restriction.name == policy_services.ASK:
@@ -319,6 +319,6 @@ class _Examiner:
 
 
 def _similar_name(name: str, candidates: list[str]) -> str | None:
-    """Return the candidate of which `name` seems to be a mistyped form, or None."""
+    """Return the candidate that `name` seems to be a typo of, or None."""
     matches = difflib.get_close_matches(name, candidates, n=1, cutoff=_MIN_NAME_SIMILARITY)
     return matches[0] if matches else None

@@ -1,4 +1,4 @@
-"""Has the node check its Postfix, and raise the alarm `postfix` for a setting that would lose or stall mail.
+"""Monitors the node's Postfix, and raises the alarm `postfix` for a setting that would lose or stall mail.
 
 A check that cannot run raises the alarm `postfix-unchecked`.
 """
@@ -27,19 +27,19 @@ from raftcluster.mail.quarantine.extension import QuarantineExtension
 log = logging.getLogger("raftcluster.postfix")
 
 USUAL_DIRECTORY: Final = "/etc/postfix"
-"""The node watches this directory until `postconf` has named another."""
+"""The directory that the node watches until `postconf` reports a different one."""
 POLL_INTERVAL: Final = 2.0
-"""After this many seconds, the node looks again whether main.cf or master.cf has changed."""
+"""Interval in seconds at which the node polls main.cf and master.cf for changes."""
 CHECK_INTERVAL: Final = 60.0
-"""After this many seconds, the node checks again in any case, since a rule may stand in a table."""
+"""Interval in seconds at which the node rechecks even without a change, since a rule may be in a table."""
 FAILURES_BEFORE_ALARM: Final = 2
-"""This many checks must fail in a row for an alarm, since one may have met a file that was being written."""
+"""Number of consecutive failed checks that raise an alarm. A single one may have hit a half-written file."""
 
 
 class PostfixExtension(Extension):
     """Watches the Postfix of a `Service`, and of any node that holds mail.
 
-    The shared files that the node writes have an alarm of their own, so their findings are left out here.
+    The shared files that the node writes have their own alarm, so their findings are omitted here.
     """
 
     name = "postfix"
@@ -78,7 +78,7 @@ class PostfixExtension(Extension):
         return self._policy.server is not None or self._quarantine.held_mail is not None
 
     def _has_started(self) -> bool:
-        """Return True in a `Service` whose policy server, which starts after the extensions, runs or is not wanted."""
+        """Return True in a `Service` whose policy server is running or not wanted. It starts after the extensions."""
         settings = self._policy.settings
         return settings is not None and (settings.address is None or self._policy.server is not None)
 
@@ -87,7 +87,7 @@ class PostfixExtension(Extension):
         if self._node.is_arbiter or not (self._is_used() or self._has_started()):
             return None
         use = PostfixUse.from_status({**self._policy.status(), **self._quarantine.status()})
-        # What this node does not offer may be the job of another cluster's node on the same host.
+        # What this node does not offer may be provided by another cluster's node on the same host.
         return replace(
             use,
             has_no_files=not self._files.status() and bool(self._node.config.keys(PREFIX)),
@@ -95,8 +95,8 @@ class PostfixExtension(Extension):
         )
 
     def _check(self, configuration: Configuration, use: PostfixUse) -> list[Finding]:
-        """Return the findings, and follow the settings that the greylist depends on. The watcher calls this."""
-        # A node on a host without Postfix needs none of the rules.
+        """Return the findings, and pass on the settings that the greylist depends on. Called by the watcher."""
+        # Imported lazily: a node on a host without Postfix needs none of the rules.
         from raftcluster.mail.postfix import api, unserved
 
         if self._is_used():
@@ -110,24 +110,24 @@ class PostfixExtension(Extension):
 
 
 class Watcher(Background):
-    """Checks Postfix on a thread of its own, whenever the configuration has changed."""
+    """Checks Postfix on a background thread, periodically and whenever the configuration changes."""
 
     def __init__(
         self, use: Callable[[], PostfixUse | None], find: Callable[[Configuration, PostfixUse], list[Finding]]
     ) -> None:
         super().__init__("postfix", first_pause=POLL_INTERVAL, postpone_seconds=POLL_INTERVAL)
+        # The node's use of Postfix and the files' change times, as of the last check.
         self._checked: object = None
-        """This holds the node's use of Postfix and the change times of the files, as they were at the last check."""
         self._next_check = 0.0
         self._use = use
         self._find = find
         self._directory = Path(os.environ.get("MAIL_CONFIG", USUAL_DIRECTORY))
         self.trouble = ""
-        """This says what the last check that could run has found, or is empty. Any thread may read it."""
+        """The alarm text from the last check that could run, or empty. Any thread may read it."""
         self.failure = ""
-        """This says why the check cannot run and what to do, or is empty. Any thread may read it."""
+        """Why the check cannot run and what to do about it, or empty. Any thread may read it."""
+        # Number of consecutive failed checks.
         self._failures = 0
-        """This many checks have failed in a row."""
 
     def _step(self) -> float:
         use = self._use()
@@ -156,7 +156,7 @@ class Watcher(Background):
             )
 
     def _check(self, use: PostfixUse) -> str:
-        """Return the text of the alarm, which names the first error. It is empty if there is none."""
+        """Run the check, and return the alarm text, which names the first error, or "" if there is none."""
         configuration = read_configuration()
         if configuration is None:
             return ""

@@ -1,8 +1,8 @@
-"""Finds the site's FILTER rules that lead to the quarantine, and the services at which they act.
+"""Finds the site's FILTER rules that lead to the quarantine, and the services at which they apply.
 
-The action `FILTER transport:nexthop` of a table sends a mail to that destination after it is queued, and overrides
-`content_filter`. The quarantine gets its mail from such a rule, which looks for the *mark*: the header that a spam
-filter adds. So the rule must act after the mark is added, or it holds only mail that has arrived with one.
+The table action `FILTER transport:nexthop` sends a mail to that destination after it is queued, and overrides
+`content_filter`. The quarantine receives its mail from such a rule, which looks for the *mark*: the header that a spam
+filter adds. The rule must therefore apply after the mark is added, or it holds only mail that arrived with one.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from raftcluster.mail.postfix.table_text import is_table, read_entries
 from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
 
 MARK: Final = "/^X-Spam(-Flag)?:[[:space:]]*Yes/"
-"""rspamd writes `X-Spam: Yes`; amavis and SpamAssassin write `X-Spam-Flag: YES`. Postfix ignores the case."""
+"""The mark's pattern. rspamd writes `X-Spam: Yes`; amavis and SpamAssassin `X-Spam-Flag: YES`. Postfix ignores case."""
 TRANSPORT: Final = "quarantine"
 CONTENT_CHECKS: Final = ("header_checks", "mime_header_checks", "nested_header_checks", "body_checks")
-"""The option `no_header_body_checks` turns these parameters off."""
+"""The parameters that the option `no_header_body_checks` disables."""
 
 _FILTER_ACTION: Final = re.compile(r"FILTER\s+([^\s:]+):(.*)", re.IGNORECASE)
 
 
 class Rule(NamedTuple):
-    """Describes an entry of a table whose action is `FILTER transport:next_hop`."""
+    """A table entry whose action is `FILTER transport:next_hop`."""
 
     parameter: str
-    """This parameter names the table."""
+    """The parameter that names the table."""
     setting: str
-    """This is the parameter, with the service before it if one overrides it, as in `cleanup/unix/header_checks`."""
+    """The parameter, prefixed with the service if one overrides it, as in `cleanup/unix/header_checks`."""
     table: str
     pattern: str
     transport: str
@@ -42,43 +42,43 @@ class Rule(NamedTuple):
 
     @property
     def target(self) -> str:
-        """Return what follows the word FILTER."""
+        """The `transport:next_hop` that follows the word FILTER."""
         return f"{self.transport}:{self.next_hop}"
 
     @property
     def is_about_the_mark(self) -> bool:
-        """Return True if the rule looks for a header that a spam filter adds."""
+        """Whether the rule looks for a header that a spam filter adds."""
         return self.parameter.endswith("header_checks") and "x-spam" in self.pattern.lower()
 
 
 class Hold(NamedTuple):
-    """Describes one way in which mail comes to be held."""
+    """One way in which mail ends up in the quarantine."""
 
     rule: Rule
     passed: tuple[MasterService, ...]
-    """These services have taken the mail by then. The rule acts at the last."""
+    """The services that the mail has passed through by then. The rule applies at the last one."""
     missed: tuple[str, ...]
-    """The mail would have passed these content filters next. The action FILTER takes their place."""
+    """The content filters that the mail would have passed next. The FILTER action replaces them."""
 
 
 class MailRoute(NamedTuple):
-    """Describes the way of the mail that comes in at one entrance."""
+    """The route of the mail that arrives at one entrance."""
 
     entrance: MasterService
     filters: tuple[str, ...]
-    """A parameter or a table sends the mail to these content filters."""
+    """The content filters to which a parameter or a table sends the mail."""
     is_all_filtered: bool
-    """This is False if there is no filter, or if a table sends only some mail to one."""
+    """False if there is no filter, or if a table sends only some mail to one."""
     returns: tuple[MasterService, ...]
-    """The filters may hand the mail back at these services."""
+    """The services at which the filters may reinject the mail."""
     marker: Marker
     holds: list[Hold]
     effective_holds: list[Hold]
-    """These are the holds without those whose rule acts before the mark is added."""
+    """The `holds`, except those whose rule applies before the mark is added."""
 
 
 def transport_name(configuration: Configuration) -> str:
-    """Return the name for the transport to the node. It is `quarantine`, unless another kind of service has that."""
+    """Return the name of the transport to the node: `quarantine`, unless another kind of service has that name."""
     namesake = configuration.services.get(f"{TRANSPORT}/unix")
     if namesake is None or namesake.command in ("lmtp", "smtp"):
         return TRANSPORT
@@ -86,7 +86,7 @@ def transport_name(configuration: Configuration) -> str:
 
 
 def all_rules(configuration: Configuration, node: Endpoint) -> list[Rule]:
-    """Return the rules that name the port of `node` or its transport, whether they act or not."""
+    """Return the rules that name the port of `node` or its transport, whether or not they take effect."""
     names = (*CONTENT_CHECKS, "milter_header_checks", *LISTS, *configuration.classes())
     # Some parameters inherit the tables of another, as `nested_header_checks` does. The first names the source.
     sources: dict[tuple[str, str], Rule] = {}
@@ -100,14 +100,14 @@ def all_rules(configuration: Configuration, node: Endpoint) -> list[Rule]:
 
 
 def acting_rules(configuration: Configuration, service: MasterService, node: Endpoint) -> list[Rule]:
-    """Return the rules that lead the mail which `service` takes to the node."""
+    """Return the rules that send mail accepted by `service` to the node."""
     return [rule for rule in rules_at(configuration, service) if _is_for_node(configuration, rule, node)]
 
 
 def route(
     configuration: Configuration, entrance: MasterService, node: Endpoint, release: Endpoint, marked_by: Marker | None
 ) -> MailRoute:
-    """Work out which filters the mail from `entrance` passes, and where it is held."""
+    """Determine which filters the mail from `entrance` passes, and where it is held."""
     default_filter = paths.content_filter(configuration, entrance)
     other_rules = [rule for rule in rules_at(configuration, entrance) if not _is_for_node(configuration, rule, node)]
     targets = [default_filter] if default_filter else []
@@ -127,7 +127,7 @@ def route(
         is_marked_after_arrival = marker == "content-filter"
 
     def is_too_early(hold: Hold) -> bool:
-        """Return True if the rule looks for the mark among the headers with which the mail arrives, and so in vain."""
+        """Return True if the rule looks for the mark in the headers that the mail arrives with, before it is added."""
         is_on_arrival = len(hold.passed) == 1 and hold.rule.parameter == "header_checks"
         return is_on_arrival and hold.rule.is_about_the_mark and is_marked_after_arrival
 
@@ -135,7 +135,7 @@ def route(
     holds = [Hold(rule, passed=(entrance,), missed=filters) for rule in entrance_rules]
     for service in returns:
         for rule in acting_rules(configuration, service, node):
-            # A rule that has acted on arrival finds nothing new, unless the mark is added in between.
+            # A rule that already ran on arrival finds nothing new, unless the mark is added in between.
             if rule not in entrance_rules or is_too_early(Hold(rule, passed=(entrance,), missed=filters)):
                 holds.append(Hold(rule, passed=(entrance, service), missed=()))
     effective_holds = [hold for hold in holds if not is_too_early(hold)]
@@ -145,7 +145,7 @@ def route(
 def _return_services(
     configuration: Configuration, filters: Sequence[str], release: Endpoint, marked_by: Marker | None
 ) -> tuple[MasterService, ...]:
-    """Return the services at which any of these content filters may hand mail back, each once."""
+    """Return the services at which any of these content filters may reinject mail, without duplicates."""
     if not filters and marked_by == "content-filter":
         # The administrator may know of a filter that an unreadable table calls. The empty target stands for it.
         filters = [""]
@@ -159,18 +159,18 @@ def _return_services(
 def _guess_marker(
     configuration: Configuration, entrance: MasterService, *, has_filter: bool, has_spam_milter: bool
 ) -> Marker:
-    """Return who most likely marks spam at a site whose administrator has not said so."""
+    """Guess what marks spam at a site whose administrator has not specified it."""
     if has_spam_milter:
         return "milter"
     if has_filter:
         return "content-filter"
     if paths.marking_milters(configuration, entrance):
         return "milter"
-    return "client"  # Nothing here can mark mail, so a gateway before this Postfix has to.
+    return "client"  # Nothing here can mark mail, so a gateway in front of this Postfix must.
 
 
 def applied_mappings(configuration: Configuration, services: Sequence[MasterService]) -> set[str]:
-    """Return the mappings that are applied to a mail which these services take."""
+    """Return the mappings that are applied to mail that passes through these services."""
     mappings: set[str] = set()
     for service in services:
         mappings |= paths.mappings(configuration, service)
@@ -178,7 +178,7 @@ def applied_mappings(configuration: Configuration, services: Sequence[MasterServ
 
 
 def rules_at(configuration: Configuration, service: MasterService) -> Iterator[Rule]:
-    """Yield the rules that act on the mail which `service` takes, wherever they lead."""
+    """Yield the FILTER rules that apply to mail accepted by `service`, regardless of their destination."""
     if service.command == "smtpd":
         if configuration.value("smtpd_proxy_filter", service):
             return  # The mail goes to a before-queue filter, and is queued only at the port where it comes back.
@@ -195,12 +195,12 @@ def rules_at(configuration: Configuration, service: MasterService) -> Iterator[R
 
 
 def _is_for_node(configuration: Configuration, rule: Rule, node: Endpoint) -> bool:
-    """Return True if the rule is meant for the node. One that has only the transport or the port right counts, too."""
+    """Return True if the rule is meant for the node. A match of only the transport or only the port is enough."""
     return rule.transport == transport_name(configuration) or to_endpoint(rule.next_hop).port == node.port
 
 
 def _rules_in(configuration: Configuration, service: MasterService | None, name: str) -> Iterator[Rule]:
-    """Yield the FILTER rules in the readable tables of one parameter, which has tables or restrictions."""
+    """Yield the FILTER rules in the readable tables of one parameter, which lists tables or restrictions."""
     if name in (*CONTENT_CHECKS, "milter_header_checks"):
         tables = split_list(configuration.value(name, service))
     else:

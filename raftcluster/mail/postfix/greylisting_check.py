@@ -1,4 +1,4 @@
-"""Finds the settings that keep incoming mail from the greylist, or that lead other mail to it."""
+"""Finds the settings that let incoming mail bypass the greylist, or that subject other mail to it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raftcluster.mail.restriction_names import is_action
 
 
 def check(configuration: Configuration, policy: str) -> Iterator[Finding]:
-    """Yield what keeps Postfix from asking the policy server at `policy`, or harms mail when it asks."""
+    """Yield findings that keep Postfix from querying the policy server at `policy`, or harm mail when it does."""
     for setting in port_clashes.settings_at(configuration, policy):
         problem = f"This needs the policy server's address {policy} for another program, so mail stalls."
         remedy = f"Give the node a free port with --policy, name that port in {ASK}, and restart the other program."
@@ -34,7 +34,7 @@ def check(configuration: Configuration, policy: str) -> Iterator[Finding]:
 def _check_server(
     configuration: Configuration, server: MasterService, policy: str, *, is_entrance: bool
 ) -> Iterator[Finding]:
-    """Yield the findings about one SMTP server. Only an entrance has to ask the policy server, but any may do so."""
+    """Yield the findings for one SMTP server. Only an entrance must query the policy server, but any server may."""
     ways = list(policy_services.ways_to_greylist(configuration, server, policy))
     other_greylisters = policy_services.other_greylisters(configuration, server, policy)
     for question in other_greylisters:
@@ -59,7 +59,7 @@ def _check_server(
 
 def _why_not_asked(configuration: Configuration, entrance: MasterService, policy: str) -> Finding:
     """Return the finding for an entrance at which no incoming mail reaches the policy server."""
-    # The entrance may have a question in a place where it has no effect.
+    # The entrance may have a policy check in a place where it has no effect.
     for list_name in reversed(LISTS):
         items = restrictions(configuration, entrance, list_name)
         questions = [item for item in items if policy_services.is_greylisting(configuration, item, policy)]
@@ -78,7 +78,7 @@ def _why_not_asked(configuration: Configuration, entrance: MasterService, policy
             problem = "The policy server decides at RCPT, so in this list it greylists nothing."
         return _warning(configuration.setting(list_name, entrance), problem, RUN_LINES)
 
-    # It has no such question. One of the addresses that it does ask may be meant for the node, so they are named.
+    # There is no such check. One of the addresses that it does query may be meant for the node, so list them.
     problem = f"{entrance.key} does not ask the policy server at {policy}, so the node greylists nothing."
     items = restrictions(configuration, entrance, RECIPIENTS)
     other_addresses = [address(restriction.argument) for restriction in items if restriction.name == ASK]
@@ -95,7 +95,7 @@ def _check_own_mail(
     *,
     is_entrance: bool,
 ) -> Iterator[Finding]:
-    """Yield a finding if the site's own clients get past the restrictions `before`, and so reach the question."""
+    """Yield a finding if the site's own clients get past the restrictions `before` and reach the policy check."""
     permits = relaying.relaying_past(configuration, server, [*before, question])
     if is_entrance and configuration.value("mynetworks", server) and OWN_NETWORKS not in map(str, before):
         # Even if a barrier has stopped their outgoing mail, their mail to the site's own domains gets here.
@@ -107,7 +107,7 @@ def _check_own_mail(
 
 
 def _check_question(configuration: Configuration, server: MasterService, question: Restriction) -> Iterator[Finding]:
-    """Yield a finding if smtpd cannot reach the policy server, or defers all mail while that does not answer."""
+    """Yield a finding if smtpd cannot reach the policy server, or defers all mail while the server is down."""
     asked = address(question.argument)
     action = policy_services.default_action(configuration, server, question)
     remedy = f"Write it as `{ASK} {{ {asked}, timeout=5s, default_action=DUNNO }}`."

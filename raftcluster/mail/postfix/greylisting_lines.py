@@ -1,16 +1,17 @@
-"""Adds the policy check, with which Postfix asks the policy server about incoming mail and about no other mail.
+"""Adds the policy check, with which Postfix queries the policy server about incoming mail, and only about that.
 
-Postfix goes through several lists of restrictions for each recipient. A list ends at the first restriction that permits
-or rejects the mail, and a permit ends only its own list. Greylisting neither permits mail nor rejects it for good, so
-the place of the policy check decides only which mail has to wait. That place has to meet three conditions:
+Postfix evaluates several lists of restrictions for each recipient. A list ends at the first restriction that permits or
+rejects the mail, and a permit ends only its own list. Greylisting neither permits mail nor rejects it permanently, so
+the position of the policy check determines only which mail has to wait. That position must meet three conditions:
 
 1. The policy check must come before any restriction that accepts all incoming mail, or nothing is greylisted.
 2. It must come after the permits for the site's own clients and for all who may relay, or outgoing mail is greylisted.
 3. A missing permit may be added only at the end of a list, or before its final `permit`. Anywhere else it would let
    clients skip the restrictions that follow.
 
-A site without such a place is declined: it gets no commands, but advice on what to do by hand. Begin with `add_lines`.
-An *entrance* is an SMTP server that takes mail from other sites, and a *question* is a `check_policy_service`.
+A site without such a position is declined: it gets no commands, but advice on what to do by hand. Start with
+`add_lines`. An *entrance* is an SMTP server that accepts mail from other sites, and a `question` in the code is a
+`check_policy_service` restriction.
 """
 
 from __future__ import annotations
@@ -41,21 +42,21 @@ from raftcluster.mail.postfix.table_text import read_entries
 from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 
 VARIABLE: Final = "raftcluster_greylisting"
-"""If other SMTP servers share the list, this parameter holds the addition, and they override it with an empty value."""
+"""Parameter that holds the addition if other SMTP servers share the list. They override it with an empty value."""
 
 REJECT_UNLISTED: Final = "reject_unlisted_recipient"
 _DEFAULT_ATTRIBUTES: Final = " timeout=5s, default_action=DUNNO }"
-"""The policy check ends like this unless the node has other attributes. With DUNNO, mail passes while it is down."""
+"""The policy check's attributes, unless the node has others. With DUNNO, mail passes while the node is down."""
 
 
 class _Place(NamedTuple):
-    """Says where the policy check is inserted."""
+    """The position at which the policy check is inserted."""
 
     setting: str
     offset: int
-    """The policy check goes before this character of the setting's text, or at its end."""
+    """Offset in the setting's text at which the policy check is inserted. It may be the end of the text."""
     guards: tuple[str, ...]
-    """These restrictions are inserted before the policy check, to keep from it the mail that must not be greylisted."""
+    """Restrictions inserted before the policy check, to divert the mail that must not be greylisted."""
 
 
 def add_lines(edits: Edits, configuration: Configuration, policy: str, restriction: str | None) -> None:
@@ -86,7 +87,7 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
 def _insert_question(
     edits: Edits, configuration: Configuration, place: _Place, entrances: Sequence[MasterService], question: str
 ) -> None:
-    """Insert the policy check and its guards so that they act at these entrances, and at no other SMTP server."""
+    """Insert the policy check and its guards so that they apply to these entrances, and to no other SMTP server."""
     addition = ", ".join([*place.guards, question])
     sharing_servers = []
     for server in paths.servers(configuration):
@@ -99,7 +100,7 @@ def _insert_question(
     # Another server, such as the submission port, reads the same setting. So the list only refers to a parameter with
     # the addition, and that server empties the parameter in master.cf.
     if edits.written(VARIABLE) not in ("", addition):
-        # The site is declined because there is only one such parameter, and it holds other restrictions already.
+        # Decline the site: there is only one such parameter, and it already holds other restrictions.
         problem = f"{entrances[0].key} needs other restrictions than those in {VARIABLE}"
         raise Refusal(problem, subject=VARIABLE, remedy=_manual_remedy(configuration, entrances[0], question))
     edits.set(VARIABLE, addition)
@@ -111,7 +112,7 @@ def _insert_question(
 
 def _check_understood(configuration: Configuration, entrance: MasterService, policy: str) -> None:
     """Raise `Refusal` if the administrator has to correct something before a policy check can work at this entrance."""
-    # With a typing error, it is not known what the lists are meant to do.
+    # With a typo, the intent of the lists is unknown.
     mistake = next(mistakes(configuration, entrance), None)
     if mistake is not None:
         raise mistake.to_refusal()
@@ -151,9 +152,9 @@ def _check_understood(configuration: Configuration, entrance: MasterService, pol
 
 
 def _find_place(edits: Edits, configuration: Configuration, entrance: MasterService, question: str) -> _Place:
-    """Return the best place for the policy check, and remark on the tables that may exempt recipients from it.
+    """Return the best position for the policy check, and add remarks on tables that may exempt recipients from it.
 
-    Raises `Refusal` if no place is safe.
+    Raises `Refusal` if no position is safe.
     """
     for list_name, position in _candidates(configuration, entrance):
         place = _place_at(configuration, entrance, list_name, position)
@@ -171,11 +172,11 @@ def _find_place(edits: Edits, configuration: Configuration, entrance: MasterServ
 
 
 def _candidates(configuration: Configuration, entrance: MasterService) -> Sequence[tuple[str, int]]:
-    """Return the names of the lists and the positions in them at which the policy check might stand, the best first.
+    """Return the candidate (list name, position) pairs for the policy check, best first.
 
-    In each list it stands as late as incoming mail gets, so that the site's exemptions apply to greylisting, and mail
-    that is rejected anyway is not looked up. The recipient restrictions are preferred for the same reasons. A place
-    behind a table that may accept every mailbox is the last resort, since it is possible that no mail gets there.
+    In each list, the check goes as late as incoming mail can reach, so that the site's exemptions apply to greylisting,
+    and mail that is rejected anyway is not looked up. The recipient restrictions are preferred for the same reasons. A
+    position after a table that may accept every mailbox is the last resort, since possibly no mail gets there.
     """
     surely_reached = []
     perhaps_reached = []
@@ -201,9 +202,9 @@ def _earliest_ending(configuration: Configuration, items: Sequence[Restriction])
 def _remark_on_tables(
     edits: Edits, configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]
 ) -> None:
-    """Name the tables of recipients of which only the administrator knows whether they list exceptions or everyone.
+    """Add remarks on recipient tables for which only the administrator knows if they list exceptions or everyone.
 
-    `before` has the restrictions that precede the policy check in its list.
+    `before` contains the restrictions that precede the policy check in its list.
     """
     for restriction in before:
         if restriction.name.startswith("check_recipient_") and relaying.may_permit(restriction):
@@ -220,7 +221,7 @@ def _remark_on_tables(
 
 
 def _missing_permits(configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]) -> list[str]:
-    """Return the permits that must follow the restrictions `before`, so that no outgoing mail is left in the list."""
+    """Return the permits that must follow the restrictions `before`, so that no outgoing mail gets any further."""
     present = {str(restriction) for restriction in before}
     missing = []
     for permit in (OWN_NETWORKS, LOGINS, *relaying.relaying_past(configuration, entrance, before)):
@@ -240,11 +241,11 @@ def _place_at(configuration: Configuration, entrance: MasterService, list_name: 
     before = items[:position]
     guards = _missing_permits(configuration, entrance, before)
     if any(str(restriction) == TRIAL for restriction in before):
-        # This declines a list or class that ends with a stray warn_if_reject, which might apply to the addition.
+        # Decline a list or class that ends with a stray warn_if_reject, which might apply to the addition.
         return None
     if _lookups_among(guards):
-        # This declines a site whose clients relay by a table or a policy service that they have not passed yet.
-        # Repeated here as a guard, that might reject mail which the site accepts now.
+        # Decline a site whose clients relay by a table or a policy service that they have not passed yet. Repeating it
+        # here as a guard might reject mail that the site currently accepts.
         return None
 
     if position == len(items):
@@ -253,27 +254,27 @@ def _place_at(configuration: Configuration, entrance: MasterService, list_name: 
     else:
         following = items[position]
         if following.span is None:
-            # This declines a list whose next restriction comes out of a condition such as ${name?a, b}, so that the
-            # text has no place directly before it.
+            # Decline a list whose next restriction comes from a condition such as ${name?a, b}: the text has no
+            # position directly before it.
             return None
         if following.is_trial:
-            # This declines a list with warn_if_reject at this position, which would then apply to the addition.
+            # Decline a list with warn_if_reject at this position, which would then apply to the addition.
             return None
         if following.name in ("reject", "defer"):
-            # This declines a list that has accepted the wanted mail earlier, and refuses all mail that gets here.
+            # Decline a list that accepts the wanted mail earlier, and refuses all mail that gets here.
             return None
         if following.name != "permit":
             if any(guard != LOGINS for guard in guards):
-                # This declines a list in which the site's own clients get here. A permit for them would skip the
-                # restrictions that follow, and could let more of them relay.
+                # Decline a list in which the site's own clients get here. A permit for them would skip the restrictions
+                # that follow, and could let more of them relay.
                 return None
-            guards = []  # Clients that have logged in need no permit, because the policy server never defers them.
+            guards = []  # Authenticated clients need no permit, because the policy server never defers them.
         setting = following.setting
         offset = following.span[0]
 
     if _lists_using(configuration, entrance, setting) != [list_name]:
-        # This declines a site at which the text is that of a restriction class, or is part of another list as well.
-        # The policy check would then act wherever else that text is used.
+        # Decline a site where the text belongs to a restriction class, or is also part of another list. The policy
+        # check would then apply wherever else that text is used.
         return None
 
     if should_refuse_unlisted(configuration, entrance, list_name, before, items[position:]):
@@ -290,9 +291,9 @@ def should_refuse_unlisted(
 ) -> bool:
     """Return True if unknown recipients reach the policy check, although Postfix rejects them after the lists.
 
-    Mail to them is then deferred first, and its retry makes the sender a known one. `before` and `after` have the
-    restrictions around the policy check in its list. An earlier rejection changes the outcome if a later restriction
-    answers DISCARD, with which Postfix accepts the mail and drops it.
+    Mail to them is then deferred first, and its retry makes the sender known. `before` and `after` are the restrictions
+    around the policy check in its list. Rejecting earlier would change the outcome if a later restriction answers
+    DISCARD, with which Postfix accepts the mail and drops it, so the result is False in that case.
     """
     if any(restriction.name == REJECT_UNLISTED and not restriction.is_trial for restriction in before):
         return False
@@ -322,7 +323,7 @@ def _may_discard(configuration: Configuration, restriction: Restriction) -> bool
 
 
 def _lists_using(configuration: Configuration, server: MasterService, setting: str) -> list[str]:
-    """Return the lists and classes of a server that a change of this setting would change."""
+    """Return the lists and classes of a server that a change to this setting would affect."""
     names = (*LISTS, *configuration.classes(server))
     return [name for name in names if setting in configuration.sources(name, server)]
 
@@ -359,17 +360,17 @@ def _permits_to_advise(
 
 
 def _smtpd_address(configuration: Configuration, policy: str) -> str:
-    """Return the address at which smtpd reaches the policy server, also in a chroot if that is possible."""
+    """Return the address at which smtpd reaches the policy server, in a form that works in a chroot if possible."""
     if policy.startswith("unix:"):
         queue_directory = Path(configuration.value("queue_directory")).resolve()
         socket_path = policy_services.socket_path(configuration, policy)
         if socket_path.is_relative_to(queue_directory):
-            # Postfix takes a relative path from the queue directory, which is also the root of its chroot.
+            # Postfix resolves a relative path from the queue directory, which is also the root of its chroot.
             socket_path = socket_path.relative_to(queue_directory)
         return f"unix:{socket_path}"
     endpoint = to_endpoint(policy)
     if endpoint.is_wildcard:
-        # The node listens at every address, and Postfix needs one to connect to.
+        # The node listens on every address, and Postfix needs a specific one to connect to.
         loopback = "::1" if endpoint.host == "::" else "127.0.0.1"
         endpoint = Endpoint(loopback, endpoint.port)
     return f"inet:{endpoint}"

@@ -16,7 +16,7 @@ def other_instances(configuration: Configuration) -> list[Path]:
     own_directory = configuration.directory.resolve()
     directories = split_list(configuration.value("multi_instance_directories"))
     if not directories:
-        # Only the default instance has the list of all, and `postconf` reads that one if it is given no directory.
+        # Only the default instance lists all instances, and `postconf` reads that one if it is given no directory.
         with suppress(Refusal):
             directories = split_list(postconf("-xh", "config_directory", "multi_instance_directories"))
         if not any(Path(directory).resolve() == own_directory for directory in directories):
@@ -25,7 +25,7 @@ def other_instances(configuration: Configuration) -> list[Path]:
 
 
 def other_listener(configuration: Configuration, address: Endpoint) -> Path | None:
-    """Return the directory of another instance that listens at `address`. One that cannot be read does not count."""
+    """Return the directory of another instance that listens on `address`, or None. Unreadable ones are skipped."""
     for directory in other_instances(configuration):
         with suppress(Refusal):
             if paths.listener(Configuration(directory), address) is not None:

@@ -1,4 +1,4 @@
-"""Works out the changes with which Postfix asks the node in the place of another greylister."""
+"""Computes the changes that make Postfix query the node instead of another greylister."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from raftcluster.mail.postfix.restrictions import RECIPIENTS, all_restrictions, 
 
 
 class MoveLines(NamedTuple):
-    """Says what the administrator has to do."""
+    """The changes that the administrator has to make to replace another greylister."""
 
     main_cf: list[str]
-    """These lines belong in main.cf, each in the place of the parameter's present one."""
+    """Lines for main.cf, each replacing the parameter's current line."""
     notes: list[str]
 
 
 def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
-    """Return what puts `restriction` in the place of the policy service at `port`, or adds it if there is none."""
+    """Return the changes that replace the policy service at `port` with `restriction`, or add it if there is none."""
     notes: list[str] = []
     try:
         configuration = read_configuration()
@@ -47,7 +47,7 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
 
 
 def _main_cf_lines(edits: Edits, configuration: Configuration, restriction: str) -> list[str]:
-    """Return a line for each parameter that has the restriction after the edits, and for each other that they set."""
+    """Return main.cf lines for each parameter that contains `restriction` after the edits, or that the edits set."""
     names = []
     for name in configuration.parameters:
         with_single_spaces = " ".join(edits.written(name).split())
@@ -58,7 +58,7 @@ def _main_cf_lines(edits: Edits, configuration: Configuration, restriction: str)
 
 
 def _without_indents(text: str) -> str:
-    """Return a list with single spaces between its items. White space within an item may matter, and stays."""
+    """Return a list with single spaces between its items. Whitespace within an item may matter, so it is kept."""
     result = ""
     position = 0
     for start, end in item_spans(text):
@@ -68,22 +68,22 @@ def _without_indents(text: str) -> str:
 
 
 def _replace(edits: Edits, configuration: Configuration, port: str, restriction: str, notes: list[str]) -> bool:
-    """Replace each question to `port`, and note those that no command can reach. Return True if there was any."""
+    """Replace each policy check for `port`, adding notes for those that need manual edits. Return True if any exist."""
     spans_by_setting: dict[str, set[tuple[int, int]]] = {}
     manual_places: set[str] = set()
     for server in (None, *paths.servers(configuration)):  # None stands for main.cf without any overrides.
         for item in all_restrictions(configuration, server):
             if item.name == ASK and _is_at(address(item.argument), port):
                 if item.span is None:
-                    manual_places.add(item.setting)  # The question has no text of its own, as within a condition.
+                    manual_places.add(item.setting)  # The check has no text of its own, as within a condition.
                 else:
                     spans_by_setting.setdefault(item.setting, set()).add(item.span)
             elif any(_is_at(asked, port) for asked in policy_services.addresses_in(item.table)):
-                manual_places.add(item.table)  # The question is the action of an access table.
+                manual_places.add(item.table)  # The check is the action of an access table.
 
     for setting, spans in spans_by_setting.items():
         text = edits.written(setting)
-        for start, end in sorted(spans, reverse=True):  # From the end, no replacement moves the remaining spans.
+        for start, end in sorted(spans, reverse=True):  # Back to front, so that the remaining spans stay valid.
             text = text[:start] + restriction + text[end:]
         edits.set(setting, text)
     for place in sorted(manual_places):
@@ -92,7 +92,7 @@ def _replace(edits: Edits, configuration: Configuration, port: str, restriction:
 
 
 def _advice_on_unlisted(configuration: Configuration, port: str) -> list[str]:
-    """Return a note for each setting in which all servers had better reject unknown recipients before they ask."""
+    """Return a note for each setting in which all servers should reject unknown recipients before the policy check."""
     verdicts: dict[str, list[bool]] = {}
     for server in paths.servers(configuration):
         for list_name in lists_at_rcpt(configuration, server):
@@ -110,7 +110,7 @@ def _advice_on_unlisted(configuration: Configuration, port: str) -> list[str]:
 
 
 def _nothing_replaced(configuration: Configuration, predecessor: str, port: str, policy: str) -> list[str]:
-    """Return a warning if Postfix may still ask the predecessor, at an address or in a place that was not found."""
+    """Return a warning if Postfix may still query the predecessor, at an address or in a place that was not found."""
     addresses = set()
     for server in (None, *paths.servers(configuration)):
         for question in policy_services.questions(configuration, server):

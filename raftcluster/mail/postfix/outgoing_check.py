@@ -1,9 +1,9 @@
-"""Finds out whether outsiders can reach the outgoing check: the question with `policy_context=outgoing`.
+"""Determines whether outsiders can reach the outgoing check: the policy check with `policy_context=outgoing`.
 
-The node believes that check, and makes each recipient a correspondent of the sender. It does so even if Postfix refuses
-the mail afterwards. An outsider who reaches the check can therefore exempt its own mail from greylisting, by trying to
-relay from a user's address to itself. So a barrier has to come first, in the same list or in an earlier one.
-Incoming mail passes a barrier, and has to be permitted before the check.
+The node trusts that check, and makes each recipient a correspondent of the sender, even if Postfix refuses the mail
+afterward. Outsiders who reach the check can therefore exempt their own mail from greylisting, by trying to relay from a
+user's address to themselves. A barrier (see `relaying`) must therefore come first, in the same list or in an earlier
+one. Incoming mail passes a barrier, so it has to be permitted before the check.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _CHOOSING_CLIENTS: Final = (*relaying.CLIENT_PERMITS, "check_client_access", "ch
 
 
 class _Exposure(NamedTuple):
-    """An outgoing check that no barrier precedes."""
+    """An outgoing check that is not preceded by a barrier against relaying."""
 
     question: Restriction
     list_name: str
     filters: list[Restriction]
-    """The earlier access tables that may refuse outsiders in place of a barrier."""
+    """The earlier access tables that may refuse outsiders, and so act as a barrier."""
 
 
 def check(configuration: Configuration, server: MasterService, policy: str) -> Iterator[Finding]:
@@ -52,7 +52,7 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> I
 
 
 def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
-    """Yield a sentence for each server at which only a table or a firewall can keep outsiders from the check."""
+    """Yield a remark for each server at which only a table or a firewall can keep outsiders from the outgoing check."""
     for server in paths.servers(configuration):
         if server.type == "inet" and to_endpoint(server.name).is_loopback:
             continue
@@ -88,7 +88,7 @@ def _is_for_own_clients(configuration: Configuration, server: MasterService, pol
 
 
 def _check_incoming_mail(configuration: Configuration, entrance: MasterService, policy: str) -> Iterator[Finding]:
-    """Yield a finding if nothing lets incoming mail leave a list before its outgoing check."""
+    """Yield a finding if nothing permits incoming mail before it reaches the outgoing check in a list."""
     for list_name in lists_at_rcpt(configuration, entrance):
         items = restrictions(configuration, entrance, list_name)
         for restriction in items[: relaying.ending(configuration, items)]:
@@ -108,7 +108,7 @@ def _check_incoming_mail(configuration: Configuration, entrance: MasterService, 
 
 
 def _exposures(configuration: Configuration, server: MasterService, policy: str) -> Iterator[_Exposure]:
-    """Follow an outsider's attempt to relay through the lists, up to the first barrier."""
+    """Yield the outgoing checks that an outsider's relay attempt reaches before the first barrier."""
     lists_with_recipient = lists_at_rcpt(configuration, server)
     filters = []
     for list_name in dict.fromkeys((*BEFORE_RCPT, *lists_with_recipient)):
@@ -131,7 +131,7 @@ def _is_certain(configuration: Configuration, server: MasterService, exposure: _
 
 
 def _remedy(configuration: Configuration, server: MasterService, exposure: _Exposure) -> str:
-    """Return the steps that put a barrier before the check, and refuse no client that may relay now."""
+    """Return the steps that put a barrier before the check without refusing any client that may currently relay."""
     recipients = configuration.setting(RECIPIENTS, server)
     steps = []
     if exposure.list_name != RELAYING:

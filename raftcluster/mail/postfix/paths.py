@@ -12,9 +12,9 @@ from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 
 _SUBMISSION_PORTS: Final = (465, 587)
 _SPAM_MILTER_PATTERN: Final = re.compile(r"spam|amavis|:11332\b", re.IGNORECASE)
-"""The address of a milter that marks spam has one of these words, or the port of rspamd."""
+"""Matches the address of a milter that marks spam, by a keyword or by rspamd's port."""
 _NON_SPAM_MILTER_PATTERN: Final = re.compile(r"dkim|dmarc|openarc|srs|:(8891|8892|8893|12301|54321)\b", re.IGNORECASE)
-"""These milters sign, verify or rewrite, and mark no spam. The numbers are the ports that their guides use."""
+"""Matches milters that sign, verify or rewrite, and mark no spam. The numbers are the ports that their guides use."""
 
 
 def services_running(configuration: Configuration, command: str) -> list[MasterService]:
@@ -28,7 +28,7 @@ def servers(configuration: Configuration) -> list[MasterService]:
 
 
 def smtp_ports(configuration: Configuration) -> list[MasterService]:
-    """Return the services that take SMTP connections from the network."""
+    """Return the enabled services that accept SMTP connections from the network."""
     ports = []
     for service in configuration.services.values():
         speaks_smtp = service.command in ("smtpd", "postscreen")
@@ -38,7 +38,7 @@ def smtp_ports(configuration: Configuration) -> list[MasterService]:
 
 
 def names(services: Iterable[MasterService]) -> str:
-    """Return the services' names for a message."""
+    """Return the services' names, joined for use in a message."""
     return " and ".join(dict.fromkeys(service.key for service in services))
 
 
@@ -51,9 +51,10 @@ def required_entrances(configuration: Configuration) -> list[MasterService]:
 
 
 def entrances(configuration: Configuration) -> list[MasterService]:
-    """Return the SMTP servers that take mail from other sites.
+    """Return the SMTP servers that accept mail from other sites.
 
-    These are the ones at port 25 or behind postscreen. A site with neither, as in a container, has them at other ports.
+    Normally these are the servers on port 25 or behind postscreen. A site with neither, as in a container, has them on
+    other ports.
     """
     all_servers = servers(configuration)
     public_servers = []
@@ -63,7 +64,7 @@ def entrances(configuration: Configuration) -> list[MasterService]:
 
     usual_entrances = []
     if services_running(configuration, "postscreen"):
-        # postscreen listens at the port itself, and hands connections on to an smtpd of the type `pass`.
+        # postscreen listens on the port itself, and passes connections on to an smtpd of type `pass`.
         usual_entrances += [server for server in all_servers if server.type == "pass"]
     usual_entrances += [server for server in public_servers if to_endpoint(server.name).port == 25]
     if usual_entrances:
@@ -72,12 +73,12 @@ def entrances(configuration: Configuration) -> list[MasterService]:
     others = [server for server in public_servers if not is_for_submission(server) and not _takes_mail_back(server)]
     if others:
         return others
-    # As the last resort, port 25 counts even at a loopback address.
+    # As a last resort, port 25 counts even on a loopback address.
     return [server for server in all_servers if to_endpoint(server.name).port == 25]
 
 
 def listener(configuration: Configuration, address: Endpoint) -> MasterService | None:
-    """Return the service that gets the connections to `address`, or None."""
+    """Return the service that receives connections to `address`, or None."""
     for service in configuration.services.values():
         if service.type == "inet" and to_endpoint(service.name).accepts(address):
             return service
@@ -85,20 +86,20 @@ def listener(configuration: Configuration, address: Endpoint) -> MasterService |
 
 
 def content_filter(configuration: Configuration, service: MasterService) -> str:
-    """Return the filter to which `service` passes mail, before or after the queue. It is empty if there is none."""
+    """Return the before-queue or after-queue filter to which `service` passes mail, or "" if there is none."""
     return configuration.value("smtpd_proxy_filter", service) or configuration.value("content_filter", service)
 
 
 def returns(configuration: Configuration, target: str, release: Endpoint) -> list[MasterService]:
-    """Return the services at which the content filter `target`, which is `TRANSPORT:NEXTHOP`, may hand mail back."""
+    """Return the services at which the content filter `target` (`TRANSPORT:NEXTHOP`) may reinject mail."""
     ports = _return_ports(configuration, release)
     transport_name = target.partition(":")[0]
     transport = configuration.services.get(f"{transport_name}/unix")
     if transport is None or transport.command != "pipe":
         return ports
 
-    # pipe(8) runs a script, which may hand mail back at a port, or with sendmail(1) and thus through `pickup`. If
-    # `pickup` has a further filter, that one hands mail back at a port.
+    # pipe(8) runs a script, which may reinject mail at a port, or with sendmail(1) and thus through `pickup`. If
+    # `pickup` has another filter, that filter reinjects mail at a port.
     pickups = []
     for pickup in services_running(configuration, "pickup"):
         if not configuration.value("content_filter", pickup):
@@ -109,7 +110,7 @@ def returns(configuration: Configuration, target: str, release: Endpoint) -> lis
 
 
 def _return_ports(configuration: Configuration, release: Endpoint) -> list[MasterService]:
-    """Return the SMTP servers that seem to be there for mail which has passed its last content filter."""
+    """Return the SMTP servers that seem to be meant for mail that has passed its last content filter."""
     with_other_use = (*entrances(configuration), listener(configuration, release))
     ports = []
     for server in services_running(configuration, "smtpd"):
@@ -123,33 +124,33 @@ def _return_ports(configuration: Configuration, release: Endpoint) -> list[Maste
 
 
 def cleanup(configuration: Configuration, service: MasterService) -> MasterService | None:
-    """Return the service that checks the headers and maps the addresses of the mail that `service` takes."""
+    """Return the cleanup service that checks the headers and maps the addresses of mail accepted by `service`."""
     return configuration.services.get(f"{configuration.value('cleanup_service_name', service)}/unix")
 
 
 def has_option(configuration: Configuration, service: MasterService, option: str) -> bool:
-    """Return True if the service's `receive_override_options` have `option`."""
+    """Return True if the service's `receive_override_options` include `option`."""
     return option in split_list(configuration.value("receive_override_options", service).lower())
 
 
 def mappings(configuration: Configuration, service: MasterService) -> set[str]:
-    """Return those of `MAPPINGS` that are applied to the mail that `service` takes."""
+    """Return the subset of `MAPPINGS` that is applied to mail accepted by `service`."""
     if not is_mapping(configuration, service):
         return set()
     return {name for name in MAPPINGS if configuration.value(name, cleanup(configuration, service))}
 
 
 def is_mapping(configuration: Configuration, service: MasterService) -> bool:
-    """Return True if addresses are mapped in the mail that `service` takes, as soon as the site has any map."""
+    """Return True if address mapping is enabled for mail accepted by `service`, even if the site has no maps yet."""
     if service.command == "smtpd" and configuration.value("smtpd_proxy_filter", service):
         return False  # The mail goes to a before-queue filter, and not to the cleanup service that maps addresses.
     return not has_option(configuration, service, "no_address_mappings")
 
 
 def aliases_of_archive(configuration: Configuration, tables: Iterable[str]) -> list[str]:
-    """Return these tables of virtual aliases, narrowed to the address in `always_bcc`."""
+    """Return these virtual alias tables, restricted to the address in `always_bcc`."""
     archive = configuration.value("always_bcc")
-    # A pipemap gives the result of each table to the next. The inline table finds only the archive's address.
+    # A pipemap feeds the result of each table to the next. The inline table matches only the archive's address.
     return [f"pipemap:{{inline:{{{archive}={archive}}},{table}}}" for table in tables]
 
 
@@ -163,12 +164,12 @@ def marking_milters(configuration: Configuration, service: MasterService) -> lis
 
 
 def has_spam_milter(configuration: Configuration, service: MasterService) -> bool:
-    """Return True if a milter of `service` is known as a spam filter, by its name or port."""
+    """Return True if a milter of `service` is recognized as a spam filter by its name or port."""
     return any(_SPAM_MILTER_PATTERN.search(milter) for milter in marking_milters(configuration, service))
 
 
 def greylisting_milters(configuration: Configuration, server: MasterService) -> list[str]:
-    """Return the milters of an SMTP server that seem to greylist, by a word in their address."""
+    """Return the milters of an SMTP server that seem to greylist, judging by their address."""
     if has_option(configuration, server, "no_milters"):
         return []
     milters = split_list(configuration.value("smtpd_milters", server))
@@ -181,9 +182,9 @@ def has_flags_for_one(transport: MasterService) -> bool:
 
 
 def defers_mail_to_several(configuration: Configuration) -> bool:
-    """Return True if the stock service `lmtp` has flags for one recipient, but gets mail for up to 1000 at once.
+    """Return True if the stock `lmtp` service has single-recipient flags, but gets up to 1000 recipients per mail.
 
-    The manual of release 0.2 printed that limit.
+    The manual of release 0.2 recommended that limit.
     """
     lmtp = configuration.services.get("lmtp/unix")
     if lmtp is None or not has_flags_for_one(lmtp):
@@ -192,8 +193,8 @@ def defers_mail_to_several(configuration: Configuration) -> bool:
 
 
 def is_for_submission(service: MasterService) -> bool:
-    """Return True for a port at which the site's users hand in their mail."""
-    # The submission services in the master.cf that comes with Postfix have this option.
+    """Return True for a port on which the site's users submit their mail."""
+    # The submission services in Postfix's stock master.cf have this option.
     is_originating = service.overrides.get("milter_macro_daemon_name") == "ORIGINATING"
     return is_originating or to_endpoint(service.name).port in _SUBMISSION_PORTS
 
@@ -212,5 +213,5 @@ def _is_enabled(configuration: Configuration, service: MasterService) -> bool:
 
 
 def _takes_mail_back(service: MasterService) -> bool:
-    """Return True if the service turns a filter off, as a port for filtered mail must do to avoid a loop."""
+    """Return True if the service disables a filter, as a reinjection port must do to avoid a loop."""
     return any(service.overrides.get(name) == "" for name in ("content_filter", "smtpd_proxy_filter"))

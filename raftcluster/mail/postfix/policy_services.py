@@ -1,7 +1,8 @@
-"""Finds the policy services that a site asks, and whether the node's policy server is among them.
+"""Finds the policy services that a site queries, and whether the node's policy server is among them.
 
-A *question* is a restriction `check_policy_service`. Its argument is an address, or `{ ADDRESS, NAME=VALUE, ... }` with
-attributes. Throughout, `asked` is an address as Postfix has it, and `policy` is the one at which the node listens.
+A *policy check* (`question` in the code) is a `check_policy_service` restriction. Its argument is an address, or `{
+ADDRESS, NAME=VALUE, ... }` with attributes. Throughout, `asked` is an address as configured in Postfix, and `policy` is
+the address on which the node listens.
 """
 
 from __future__ import annotations
@@ -22,19 +23,19 @@ ASK: Final = "check_policy_service"
 MOVE_IN: Final = "replace it with `raftcluster greylist move-in`, or correct the address if the node had it before"
 
 _GREYLISTER_ADDRESS: Final = re.compile(r"gr[ea]y|:(?:10023|60000|2501)$")
-"""This finds another greylister by a word in its address, or by the usual ports of postgrey and sqlgrey."""
+"""Matches the address of another greylister, by a keyword or by the usual ports of postgrey and sqlgrey."""
 _POSSIBLE_POSTGREY_PORT: Final = 10030
-"""Some distributions give postgrey this port."""
+"""The port that some distributions give postgrey."""
 
 
 def address(argument: str) -> str:
-    """Return the address in the argument of a question."""
+    """Return the address from the argument of a `check_policy_service`."""
     items = split_list(argument.strip("{}"))
     return items[0] if items else ""
 
 
 def attributes(argument: str) -> dict[str, str | None]:
-    """Return what follows the address in the argument of a question. An item without `=` has the value None."""
+    """Return the attributes from the argument of a `check_policy_service`. An item without `=` has the value None."""
     values: dict[str, str | None] = {}
     for item in split_list(without_braces(argument))[1:]:
         name, equals, value = without_braces(item).partition("=")
@@ -43,54 +44,54 @@ def attributes(argument: str) -> dict[str, str | None]:
 
 
 def default_action(configuration: Configuration, service: MasterService, question: Restriction) -> str:
-    """Return what Postfix does if the question gets no answer."""
+    """Return the action that Postfix takes if the policy check gets no answer."""
     own_action = attributes(question.argument).get("default_action")
     return own_action or configuration.value("smtpd_policy_service_default_action", service)
 
 
 def passes_unanswered(configuration: Configuration, service: MasterService, question: Restriction) -> bool:
-    """Return True if mail passes while the question gets no answer."""
+    """Return True if mail passes while the policy check gets no answer."""
     return question.is_trial or default_action(configuration, service, question).upper() in ("DUNNO", "OK", "PERMIT")
 
 
 def questions(configuration: Configuration, service: MasterService | None) -> list[Restriction]:
-    """Return the questions in all lists and classes of a service."""
+    """Return the policy checks in all restriction lists and classes of a service."""
     items = all_restrictions(configuration, service)
     return [restriction for restriction in items if restriction.name == ASK and restriction.argument]
 
 
 def addresses_in(table: str) -> list[str]:
-    """Return the addresses of the policy services that the actions of a readable access table ask."""
+    """Return the addresses of the policy services that the actions of a readable access table query."""
     entries = read_entries(table) or []
     actions = "\n".join(entry.action for entry in entries)
     return re.findall(rf"{ASK}[\s,{{]+([^\s,}}]+)", actions)
 
 
 def is_server(configuration: Configuration, asked: str, policy: str) -> bool:
-    """Return True if the address `asked`, as Postfix has it, leads to the policy server at `policy`."""
+    """Return True if the address `asked`, as configured in Postfix, leads to the policy server at `policy`."""
     if not policy.startswith("unix:"):
         return asked.startswith("inet:") and to_endpoint(policy).accepts(endpoint(asked))
     return asked.startswith("unix:") and socket_path(configuration, asked) == socket_path(configuration, policy)
 
 
 def endpoint(asked: str) -> Endpoint:
-    """Return where Postfix connects for `inet:HOST:PORT`. Without a host, that is localhost."""
+    """Return the endpoint that Postfix connects to for `inet:HOST:PORT`. The host defaults to localhost."""
     host, port = to_endpoint(asked)
     return Endpoint(host or "localhost", port)
 
 
 def socket_path(configuration: Configuration, asked: str) -> Path:
-    """Return the file that `unix:PATH` names. Postfix takes a relative path from its queue directory."""
+    """Return the file that `unix:PATH` names. Postfix resolves a relative path from its queue directory."""
     return Path(configuration.value("queue_directory"), asked.removeprefix("unix:")).resolve()
 
 
 def is_greylisting(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
-    """Return True for a question to the policy server at `policy` that does not merely report outgoing mail."""
+    """Return True for a policy check that queries the server at `policy` and does not merely report outgoing mail."""
     return _asks_server(configuration, restriction, policy) and not _has_outgoing_context(restriction)
 
 
 def is_outgoing_check(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
-    """Return True for a question that reports all mail to the policy server at `policy` as outgoing."""
+    """Return True for a policy check that reports all mail to the server at `policy` as outgoing."""
     return _asks_server(configuration, restriction, policy) and _has_outgoing_context(restriction)
 
 
@@ -105,9 +106,10 @@ def _has_outgoing_context(question: Restriction) -> bool:
 def ways_to_greylist(
     configuration: Configuration, service: MasterService, policy: str
 ) -> Iterator[Sequence[Restriction]]:
-    """Yield each way on which incoming mail reaches the policy server, as the restrictions of a list up to that point.
+    """Yield each path by which incoming mail reaches the policy server, as a list's restrictions up to that point.
 
-    The last of them is the question, or an access table that may ask it, as at sites that greylist only some mail.
+    The last restriction is the policy check, or an access table that may invoke it, as at sites that greylist only some
+    mail.
     """
     for list_name in lists_at_rcpt(configuration, service):
         items = restrictions(configuration, service, list_name)
@@ -121,22 +123,22 @@ def ways_to_greylist(
 
 
 def reports_outgoing(configuration: Configuration, service: MasterService, policy: str) -> bool:
-    """Return True if the policy server at `policy` hears of outgoing mail.
+    """Return True if the policy server at `policy` is told about outgoing mail.
 
-    It does so from a question with `policy_context=outgoing`, or from one that clients reach after they have logged in.
+    That happens through a policy check with `policy_context=outgoing`, or through one that authenticated clients reach.
     """
     for list_name in lists_at_rcpt(configuration, service):
         has_logins = configuration.is_on("smtpd_sasl_auth_enable", service)
         for restriction in reachable(restrictions(configuration, service, list_name)):
             if restriction.name == LOGINS:
-                has_logins = False  # Clients that have logged in leave the list here.
+                has_logins = False  # Authenticated clients leave the list here.
             if _asks_server(configuration, restriction, policy) and (has_logins or _has_outgoing_context(restriction)):
                 return True
     return False
 
 
 def other_services(configuration: Configuration, service: MasterService, policy: str) -> list[str]:
-    """Return the addresses of the policy services that are asked besides the policy server at `policy`."""
+    """Return the addresses of the policy services that are queried besides the policy server at `policy`."""
     addresses = (address(question.argument) for question in questions(configuration, service))
     return [asked for asked in addresses if not is_server(configuration, asked, policy)]
 
@@ -144,9 +146,9 @@ def other_services(configuration: Configuration, service: MasterService, policy:
 def other_greylisters(
     configuration: Configuration, service: MasterService, policy: str, *, with_doubtful: bool = False
 ) -> list[Restriction]:
-    """Return the questions to what seems to be another greylister, by its name, its port or a running postgrey.
+    """Return the policy checks that seem to query another greylister, judging by name, port or a running postgrey.
 
-    With `with_doubtful`, a port counts that other programs may have as well.
+    With `with_doubtful`, a port that other programs may also use counts as well.
     """
     greylisters = []
     for asked in other_services(configuration, service, policy):
@@ -157,7 +159,7 @@ def other_greylisters(
 
 
 def _is_running_postgrey(configuration: Configuration, asked: str) -> bool:
-    """Return True if a postgrey runs on this host whose options have it listen at `asked`."""
+    """Return True if a postgrey is running on this host whose options make it listen on `asked`."""
     for _, options in running_postgreys():
         addresses = [f"unix:{path}" for path in options.get("unix", [])]
         addresses += [str(endpoint(port)) for port in options.get("inet", [])]
@@ -167,7 +169,7 @@ def _is_running_postgrey(configuration: Configuration, asked: str) -> bool:
 
 
 def _may_ask(configuration: Configuration, service: MasterService, table: str, policy: str) -> bool:
-    """Return True if an action of this access table may ask the policy server, itself or by a restriction class."""
+    """Return True if an action of this access table may query the policy server, directly or through a class."""
     if not table:
         return False
     greylisting_classes = set()

@@ -10,17 +10,17 @@ from raftcluster.mail.postfix import filter_rules, paths, policy_services, probe
 from raftcluster.mail.postfix.use import to_endpoint
 
 _TRANSPORT_PARAMETERS: Final = ("virtual_transport", "relay_transport", "mailbox_transport", "default_transport")
-"""The values of these parameters have the form `TRANSPORT:NEXTHOP`."""
+"""Parameters whose values have the form `TRANSPORT:NEXTHOP`."""
 
 
 def settings_at(configuration: Configuration, policy: str) -> Iterator[str]:
-    """Yield the settings that send mail to the address `policy`, and the SMTP ports that want to listen there."""
+    """Yield the settings that send mail to the address `policy`, and the SMTP ports configured to listen there."""
     if policy.startswith("unix:"):
         return
     server = to_endpoint(policy)
     for setting, address in _destinations(configuration):
         target = policy_services.endpoint(address)
-        # A server that listens at every address gets only the connections that are meant for this host.
+        # A server that listens on every address receives only the connections that are meant for this host.
         if server.accepts(target) and (not server.is_wildcard or probes.is_on_this_host(target)):
             yield setting
     for port in paths.smtp_ports(configuration):

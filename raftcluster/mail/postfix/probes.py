@@ -1,4 +1,4 @@
-"""Greets the SMTP ports and the policy services of this host. No mail is sent, and no policy service gets a request."""
+"""Probes the SMTP ports and policy services of this host. No mail is sent, and no policy service gets a request."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 from raftcluster.transport import sockets
 
 GREETING_TIMEOUT: Final = 20.0
-"""A port gets this many seconds to answer. postscreen delays a new client by 6, and a dead name server by 10 more."""
+"""Timeout in seconds for a port's answer. postscreen delays a new client by 6, and a dead name server by 10 more."""
 CONNECT_TIMEOUT: Final = 5.0
-"""A policy service gets this many seconds to accept a connection."""
+"""Timeout in seconds for connecting to a policy service."""
 HELO: Final = "check.raftcluster.invalid"
 
 
@@ -24,7 +24,7 @@ def address_of(configuration: Configuration, service: MasterService) -> Endpoint
     endpoint = to_endpoint(service.name)
     host = endpoint.host
     if not host:
-        # A service whose name in master.cf is only a port listens at the addresses in inet_interfaces.
+        # A service whose name in master.cf is only a port listens on the addresses in inet_interfaces.
         interfaces = split_list(configuration.value("inet_interfaces").lower())
         host = interfaces[0] if interfaces else "all"
     host = host.strip("[]")
@@ -35,14 +35,14 @@ def address_of(configuration: Configuration, service: MasterService) -> Endpoint
 
 
 def is_on_this_host(endpoint: Endpoint) -> bool:
-    """Return True for an address of this host. No name is looked up."""
+    """Return True for an address of this host. Does no DNS lookup."""
     return endpoint.is_loopback or sockets.is_local(endpoint.host)
 
 
 def greet(endpoint: Endpoint, *, tries_recipient: bool) -> tuple[int, str]:
     """Return the code and the text of an SMTP server's greeting. Raises `OSError`.
 
-    With `tries_recipient`, return its answer to a recipient at another site instead, or the first refusal before that.
+    With `tries_recipient`, return its reply to a RCPT for another site instead, or the first refusal before that.
     """
     with closing(smtplib.SMTP(local_hostname=HELO, timeout=GREETING_TIMEOUT)) as smtp:
         code, text = smtp.connect(*endpoint)

@@ -1,4 +1,4 @@
-"""Finds the settings that keep marked mail from the node, or released mail from its recipient."""
+"""Finds the settings that keep marked mail from reaching the node, or released mail from reaching its recipient."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from raftcluster.mail.postfix.syntax import entry_mistakes
 from raftcluster.mail.postfix.use import RUN_LINES, Endpoint, Marker, to_endpoint
 
 USUAL_NODE: Final = Endpoint("127.0.0.1", 9779)
-"""The manual gives the quarantine this address."""
+"""The quarantine's address as given in the manual."""
 FEW_RECIPIENTS: Final = 50
-"""By default, Postfix gives one delivery this many recipients. A lower limit splits ordinary mail."""
+"""Postfix's default number of recipients per delivery. A lower limit splits ordinary mail."""
 
 _OPTIONAL_TLS_LEVELS: Final = ("none", "may", "dane")
-"""At these security levels, Postfix can do without TLS."""
+"""The security levels at which Postfix does not require TLS."""
 
 
 def check(
     configuration: Configuration, node: Endpoint, release: Endpoint, marked_by: Marker | None
 ) -> Iterator[Finding]:
-    """Yield what defeats the quarantine of a node that takes mail at `node` and hands it back at `release`."""
+    """Yield the findings for the quarantine of a node that accepts mail at `node` and hands it back at `release`."""
     rules = filter_rules.all_rules(configuration, node)
     if other_instance := other_listener(configuration, release):
         yield _shared_port(configuration, release, other_instance, has_rules=bool(rules))
@@ -40,7 +40,7 @@ def check(
     holds: list[Hold] = []
     for entrance in paths.entrances(configuration):
         route = filter_rules.route(configuration, entrance, node, release, marked_by)
-        holds += route.holds  # A rule that is too early for the site's filter holds the mail that arrives with a mark.
+        holds += route.holds  # A rule that runs before the site's filter still holds mail that arrives marked.
         if not route.effective_holds:
             yield _why_nothing_is_held(configuration, route, rules)
     yield from _check_submission(configuration, node)
@@ -57,7 +57,7 @@ def check(
 
 
 def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
-    """Yield the rules that lead to the quarantine of a node that has none."""
+    """Yield a finding for each rule that leads to the quarantine of a node that runs none."""
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
             yield no_quarantine_at(USUAL_NODE, rule)
@@ -71,7 +71,7 @@ def no_quarantine_at(target: Endpoint, rule: Rule) -> Finding:
 
 
 def _shared_port(configuration: Configuration, release: Endpoint, other: Path, *, has_rules: bool) -> Finding:
-    """Return the finding about another instance of Postfix that has the port for released mail."""
+    """Return the finding for another Postfix instance that occupies the port for released mail."""
     problem = f"The instance in {other} listens at {release}, and a node releases mail through one instance."
     if has_rules or paths.listener(configuration, release):
         remedy = "Keep that port and the FILTER rule at only one of them."
@@ -80,9 +80,9 @@ def _shared_port(configuration: Configuration, release: Endpoint, other: Path, *
 
 
 def _check_submission(configuration: Configuration, node: Endpoint) -> Iterator[Finding]:
-    """Yield a finding where the rule of `postfix lines` acts on a submission port.
+    """Yield a finding if the rule from `postfix lines` applies to a submission port.
 
-    A rule with another pattern is the site's own, and may be meant for its users' mail.
+    A rule with a different pattern is the site's own, and may be meant for its users' mail.
     """
     for server in filter(paths.is_for_submission, paths.servers(configuration)):
         for rule in filter_rules.acting_rules(configuration, server, node):
@@ -109,7 +109,7 @@ def _check_attached_messages(configuration: Configuration) -> Iterator[Finding]:
 
 
 def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Iterator[Finding]:
-    """Yield what is wrong with the next hop or the transport that a rule names."""
+    """Yield findings about the next hop or the transport that a rule names."""
     action = f"FILTER {rule.transport}:{rule.next_hop}"
     right_action = f"FILTER {filter_rules.transport_name(configuration)}:inet:{node}"
     is_inline = "{" in rule.table
@@ -130,7 +130,7 @@ def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Ite
 
 
 def _check_transport(configuration: Configuration, transport: MasterService) -> Iterator[Finding]:
-    """Yield the settings with which the LMTP client cannot deliver to the node, or changes the mail on its way."""
+    """Yield findings for settings that keep the LMTP client from delivering to the node, or make it alter the mail."""
 
     def finding(level: Literal["error", "warning"], name: str, problem: str) -> Finding:
         return _finding(level, configuration.setting(name, transport), problem)
@@ -160,7 +160,7 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
 
 
 def _why_nothing_is_held(configuration: Configuration, route: MailRoute, rules: Sequence[Rule]) -> Finding:
-    """Return the finding for a route without a rule that sees the mark. `rules` are all that lead to the node."""
+    """Return the finding for a route on which no rule sees the mark. `rules` are all rules that lead to the node."""
     marker = route.marker
     outcome = f"so marked mail from {route.entrance.key} is delivered"
     if not rules:
@@ -178,7 +178,7 @@ def _why_nothing_is_held(configuration: Configuration, route: MailRoute, rules: 
 
 
 def _check_refusals(configuration: Configuration, port: MasterService) -> Iterator[Finding]:
-    """Yield the reasons for which the port refuses released mail, or changes it."""
+    """Yield findings for settings that make the port refuse or alter released mail."""
 
     def finding(level: Literal["error", "warning"], name: str, problem: str) -> Finding:
         return _finding(level, configuration.setting(name, port), f"The port for released mail {problem}.")
@@ -202,7 +202,7 @@ def _check_refusals(configuration: Configuration, port: MasterService) -> Iterat
 
 
 def _admits_only_logins(items: Sequence[Restriction]) -> bool:
-    """Return True if a list begins by refusing every client that has not logged in, which the node never does."""
+    """Return True if a list starts by refusing all unauthenticated clients. The node never authenticates."""
     for restriction in items:
         if restriction.name != "permit_sasl_authenticated":
             return restriction.name in ("reject", "defer")
@@ -224,7 +224,7 @@ def _has_tight_size_limit(configuration: Configuration, service: MasterService) 
 def _check_filters(
     configuration: Configuration, port: MasterService, node: Endpoint, holds: Sequence[Hold]
 ) -> Iterator[Finding]:
-    """Yield the filters and rules at the port that would hold a released mail again."""
+    """Yield findings for filters and rules at the port that would hold a released mail again."""
     problem = "Released mail passes the filter again, which marks it, so it is held again."
     milters = set(paths.marking_milters(configuration, port))
     for hold in holds:
@@ -243,7 +243,7 @@ def _check_filters(
 def _check_missed_filters(
     configuration: Configuration, port: MasterService, holds: Sequence[Hold], node: Endpoint, release: Endpoint
 ) -> Iterator[Finding]:
-    """Yield the content filters that held mail never passes, or after which it is held again."""
+    """Yield findings for content filters that held mail never passes, or after which it is held again."""
     port_filter = paths.content_filter(configuration, port)
     for hold in holds:
         skipped = [target for target in hold.missed if target != port_filter]
@@ -266,11 +266,11 @@ def _check_missed_filters(
 def _check_mappings(
     configuration: Configuration, port: MasterService, holds: Sequence[Hold], release: Endpoint
 ) -> Iterator[Finding]:
-    """Yield the mappings that a released mail misses, or gets twice."""
+    """Yield findings for address mappings that a released mail misses, or gets twice."""
     setting = configuration.setting("receive_override_options", port)
 
     def mappings_after(filters: Sequence[str]) -> set[str]:
-        """Return the mappings that are applied where these content filters hand mail back."""
+        """Return the mappings that are applied where these content filters reinject mail."""
         services = []
         for target in filters:
             if target:
@@ -304,7 +304,7 @@ def _check_mappings(
 
 
 def _demands_tls(configuration: Configuration, daemon: str, service: MasterService) -> bool:
-    """Return True if the service insists on TLS. `daemon` is `lmtp` or `smtpd`, with which its parameters begin."""
+    """Return True if the service requires TLS. `daemon` is the prefix of its parameters: `lmtp` or `smtpd`."""
     if configuration.is_on(f"{daemon}_tls_wrappermode", service):
         return True
     if level := configuration.value(f"{daemon}_tls_security_level", service):
@@ -314,7 +314,7 @@ def _demands_tls(configuration: Configuration, daemon: str, service: MasterServi
 
 
 def _number(configuration: Configuration, name: str, service: MasterService | None = None) -> int:
-    """Return a parameter as a number, or 0 if it is none."""
+    """Return a parameter as a number, or 0 if it is not numeric."""
     value = configuration.value(name, service)
     return int(value) if value.isascii() and value.isdigit() else 0
 

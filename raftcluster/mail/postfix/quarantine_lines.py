@@ -1,10 +1,10 @@
-"""Adds the settings that lead marked mail to the node, and released mail on as if it had never been held.
+"""Adds the settings that route marked mail to the node, and let released mail continue as if it had not been held.
 
 A site needs three things: an LMTP transport to the node, a FILTER rule that sends marked mail to that transport, and an
-SMTP port at which the node hands released mail back. Begin with `add_lines`.
+SMTP port at which the node hands released mail back. Start with `add_lines`.
 
-The rule goes to the last service that takes incoming mail, so that held mail has passed all filters and mappings. If a
-site's own rule acts before its content filter, released mail passes that filter instead.
+The rule is added to the last service that accepts incoming mail, so that held mail has passed all filters and mappings.
+If a site's own rule applies before its content filter, released mail passes that filter instead.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from raftcluster.mail.postfix.table_text import read_entries
 from raftcluster.mail.postfix.use import RELEASE, Endpoint, Marker, to_endpoint
 
 RECIPIENT_LIMIT: Final = 1000
-"""This many recipients of a mail are held as one message. It is also the number that smtpd accepts by default."""
+"""Maximum number of recipients that are held as one message. It is also the number that smtpd accepts by default."""
 INLINE_RULES_SINCE: Final = (3, 7)
-"""Since this version of Postfix, the rules of a regexp table can stand in main.cf and need no file."""
+"""The first Postfix version in which the rules of a regexp table can be written inline in main.cf, without a file."""
 RULE: Final = "raftcluster_hold_marked"
-"""This parameter of main.cf has the table with the rule."""
+"""The main.cf parameter that holds the table with the rule."""
 
 _TRANSPORT_OVERRIDES: Final = {"lmtp_line_length_limit": "0", "lmtp_tls_security_level": "none"}
-"""Postfix must not break long lines, which would break signatures, and the node speaks no TLS at this port."""
+"""Overrides for the transport: wrapping long lines would break signatures, and the node speaks no TLS on this port."""
 _TRANSPORT_OVERRIDES_IF_SET: Final = {
     "lmtp_tls_wrappermode": "no",
     "lmtp_tls_policy_maps": "",
@@ -42,7 +42,7 @@ _TRANSPORT_OVERRIDES_IF_SET: Final = {
     "lmtp_nested_header_checks": "",
     "lmtp_body_checks": "",
 }
-"""These settings are meant for a mailbox server. They are overridden only at a site that has them."""
+"""Overrides for LMTP settings that are meant for a mailbox server. Applied only if the site has these settings."""
 _RELEASE_PORT_OVERRIDES: Final = {
     "smtpd_milters": "",
     "smtpd_relay_restrictions": "permit_mynetworks,reject",
@@ -54,7 +54,7 @@ _RELEASE_PORT_OVERRIDES: Final = {
     "smtpd_tls_security_level": "none",
     "message_size_limit": "0",
 }
-"""Released mail was accepted once, so its port must neither reject it nor change it. Only this host may use it."""
+"""Overrides for the release port. Its mail was already accepted, so it must not reject or change it. Local use only."""
 _RELEASE_PORT_OVERRIDES_IF_SET: Final = {
     "smtpd_proxy_filter": "",
     "smtpd_milter_maps": "",
@@ -63,14 +63,14 @@ _RELEASE_PORT_OVERRIDES_IF_SET: Final = {
     "smtpd_upstream_proxy_protocol": "",
     "smtpd_tls_wrappermode": "no",
     "smtpd_tls_req_ccert": "no",
-    "smtpd_sasl_auth_enable": "no",  # smtpd ends if the site allows no mechanism without TLS.
+    "smtpd_sasl_auth_enable": "no",  # smtpd exits if the site allows no mechanism without TLS.
     "smtpd_reject_unlisted_sender": "no",
 }
-"""These settings could keep the node from releasing mail. They are overridden only at a site that has them."""
+"""Overrides for settings that could keep the node from releasing mail. Applied only if the site has these settings."""
 _MARK_HEADER: Final = re.compile(r"x-spam(?!-(?!flag))", re.IGNORECASE)
-"""This finds X-Spam in the pattern of a rule. If a hyphen follows, as in X-Spam-Level, only X-Spam-Flag counts."""
+"""Matches X-Spam in a rule's pattern. Of the names that continue with a hyphen, only X-Spam-Flag counts."""
 _DECIDING_ACTION: Final = re.compile(r"reject|discard|redirect|hold", re.IGNORECASE)
-"""With these actions of header_checks(5), a rule decides what becomes of a mail."""
+"""Matches the actions of header_checks(5) that decide the fate of a mail."""
 
 
 def add_lines(
@@ -99,7 +99,7 @@ def add_lines(
     for entrance in entrances:
         route = filter_rules.route(configuration, entrance, node, release, marked_by)
         if route.effective_holds:
-            holds += route.effective_holds  # The site has a rule that works, and gets no second one.
+            holds += route.effective_holds  # The site has a working rule, so it gets no second one.
         else:
             holds += _add_rule(edits, configuration, route, target)
         if any(hold.missed for hold in route.effective_holds):
@@ -117,12 +117,12 @@ def _add_transport(edits: Edits, configuration: Configuration, name: str) -> Non
     _override_all(edits, configuration, transport, _TRANSPORT_OVERRIDES, _TRANSPORT_OVERRIDES_IF_SET)
     edits.set(f"{name}_destination_recipient_limit", str(RECIPIENT_LIMIT))
     if paths.defers_mail_to_several(configuration):
-        # The stock service can take only one recipient at a time, and the quarantine no longer needs its high limit.
+        # The stock service can handle only one recipient at a time, and the quarantine no longer needs its high limit.
         edits.set("lmtp_destination_recipient_limit", "1")
 
 
 def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, target: str) -> None:
-    """Lead the site's present rules to `target`, such as those that name the stock service `lmtp`."""
+    """Redirect the site's existing rules to `target`, such as those that name the stock `lmtp` service."""
     edits.explain("Quarantine: the present rules use that transport.")
     corrected: set[str] = set()
     for rule in filter_rules.all_rules(configuration, node):
@@ -137,7 +137,8 @@ def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, t
         for setting in settings:
             edits.set(setting, action.sub(f"FILTER {target}", edits.written(setting)))
         if not settings:
-            # No setting spells the rule out, as when it stands in a file. The commands edit no file of the site.
+            # No setting contains the rule, for example because it is in a file. The commands never edit the site's
+            # files.
             edits.note(f"For you to do: in {rule.table}, replace `FILTER {rule.target}` with `FILTER {target}`.")
 
 
@@ -177,15 +178,15 @@ def _check_place_for_rule(configuration: Configuration, route: MailRoute, target
     entrance = route.entrance
     is_proxied = bool(configuration.value("smtpd_proxy_filter", entrance))
     if not route.returns and (route.marker == "content-filter" or is_proxied):
-        # This declines a site at which the rule must act after the filter, while it is not known where that is.
+        # Decline a site where the rule must apply after the filter, but the reinjection point is unknown.
         raise Refusal(
             f"master.cf has no service at which a content filter of {entrance.key} hands mail back",
             subject="content_filter",
             remedy="set the filter up first, or say who marks mail with --marked-by",
         )
     if route.filters and not route.is_all_filtered and route.marker != "content-filter":
-        # This declines a site with marked mail both on the way through the filter and on the way past it. A rule after
-        # the filter would miss some of it, and one before the filter would override the table's FILTER action.
+        # Decline a site where some marked mail goes through the filter and some bypasses it. A rule after the filter
+        # would miss some of it, and one before the filter would override the table's FILTER action.
         raise Refusal(
             f"a table sends only some mail from {entrance.key} to {route.filters[0]}, which held mail would miss",
             subject="content_filter",
@@ -194,9 +195,9 @@ def _check_place_for_rule(configuration: Configuration, route: MailRoute, target
 
 
 def _parameters_for_rule(configuration: Configuration, route: MailRoute, service: MasterService) -> list[str]:
-    """Return the parameters in which the rule has to stand to see the mark at this service.
+    """Return the parameters that must contain the rule for it to see the mark at this service.
 
-    `header_checks` sees the headers with which a mail arrives, and `milter_header_checks` those that milters add to it.
+    `header_checks` sees the headers that a mail arrives with, and `milter_header_checks` those that milters add.
     """
     if route.marker != "milter":
         return ["header_checks"]
@@ -208,7 +209,7 @@ def _parameters_for_rule(configuration: Configuration, route: MailRoute, service
 
 
 def _withdraw_rule(edits: Edits, cleanup: MasterService | None) -> None:
-    """Take the rule away from the entrance's cleanup service, if it is there from before the site had a filter."""
+    """Remove the rule from the entrance's cleanup service, if it is left over from before the site had a filter."""
     if cleanup is None:
         return
     for name in cleanup.overrides:
@@ -217,7 +218,7 @@ def _withdraw_rule(edits: Edits, cleanup: MasterService | None) -> None:
 
 
 def _check_no_rival_rule(configuration: Configuration, cleanup: MasterService | None, parameter: str) -> None:
-    """Raise `Refusal` if the site decides about marked mail already. Only the first rule that matches a header acts."""
+    """Raise `Refusal` if the site already has a rule for marked mail. Only the first matching rule applies."""
     for table in split_list(configuration.value(parameter, cleanup)):
         for key, action in read_entries(table) or ():
             if _MARK_HEADER.search(key) and _DECIDING_ACTION.match(action):
@@ -237,9 +238,9 @@ def _rule_table(edits: Edits, configuration: Configuration, target: str) -> str:
 
 
 def _own_cleanup(edits: Edits, configuration: Configuration, service: MasterService) -> MasterService:
-    """Give `service` a cleanup service that does what its present one does, and that no other service uses.
+    """Give `service` a dedicated cleanup service that behaves like its current one.
 
-    It is cleanup(8) that applies header checks, so only in this way can a rule act on the mail of one service alone.
+    Header checks are applied by cleanup(8), so this is the only way to restrict a rule to the mail of one service.
     """
     former_cleanup = paths.cleanup(configuration, service)
     label = re.sub(r"\W+", "-", service.name.removeprefix("127.0.0.1:")).strip("-")
@@ -256,7 +257,7 @@ def _own_cleanup(edits: Edits, configuration: Configuration, service: MasterServ
 def _apply_rule(
     edits: Edits, configuration: Configuration, service: MasterService, cleanup: MasterService, parameter: str
 ) -> None:
-    """Have `cleanup`, which serves only `service`, apply the rule in this parameter, and all else as before."""
+    """Make `cleanup`, which serves only `service`, apply the rule in `parameter`, and otherwise behave as before."""
     if parameter == "header_checks" and paths.has_option(configuration, service, "no_header_body_checks"):
         _apply_only_rule(edits, configuration, service, cleanup)
         return
@@ -265,7 +266,7 @@ def _apply_rule(
     _check_no_rival_rule(configuration, former_cleanup, parameter)
 
     def setting_of(name: str) -> str:
-        """Return where `cleanup` gets a parameter from. It has got a copy of each override of the former one."""
+        """Return the setting from which `cleanup` gets a parameter. It has copies of the former service's overrides."""
         if former_cleanup is not None and name in former_cleanup.overrides:
             return f"{cleanup.key}/{name}"
         return name
@@ -274,7 +275,8 @@ def _apply_rule(
     variable = f"raftcluster_{parameter}"
     setting = setting_of(parameter)
     if parameter == "header_checks" and edits.written(setting_of("nested_header_checks")) == "$header_checks":
-        # Postfix applies header_checks to attached messages, too. A marked attachment must not hold its mail.
+        # Postfix applies header_checks to attached messages, too. A marked attachment must not cause its mail to be
+        # held.
         site_tables = [table for table in split_list(edits.written(setting)) if table != f"${variable}"]
         edits.override(cleanup, "nested_header_checks", ",".join(site_tables))
     edits.set(variable, "")
@@ -286,9 +288,9 @@ def _apply_rule(
 def _apply_only_rule(
     edits: Edits, configuration: Configuration, service: MasterService, cleanup: MasterService
 ) -> None:
-    """Apply the rule at a service with `no_header_body_checks`, which would turn it off.
+    """Apply the rule at a service with `no_header_body_checks`, which would disable it.
 
-    The option is taken away. The site's own checks still must not run a second time, so `cleanup` has none of them.
+    The option is removed. The site's own checks still must not run a second time, so `cleanup` has none of them.
     """
     for name in CONTENT_CHECKS:
         edits.override(cleanup, name, f"${RULE}" if name == "header_checks" else "")
@@ -298,7 +300,7 @@ def _apply_only_rule(
 
 
 def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: MailRoute, node: Endpoint) -> None:
-    """Take the entrance's rule for a milter's mark away from the services at which released mail will come back."""
+    """Remove the entrance's rule for a milter's mark from the services at which released mail will be reinjected."""
     edits.explain("Quarantine: released mail passes the content filter, and must not be held again after it.")
     for service in route.returns:
         rules = filter_rules.acting_rules(configuration, service, node)
@@ -313,15 +315,15 @@ def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: 
 
 
 def _missed_filter(configuration: Configuration, holds: Sequence[Hold]) -> str:
-    """Return the content filter that all held mail has missed, or an empty string. Raises `Refusal` if that varies."""
+    """Return the content filter that all held mail has skipped, or "". Raises `Refusal` if that varies."""
     early_hold = next((hold for hold in holds if hold.missed), None)
     if early_hold is None:
         return ""
     entrance = early_hold.passed[0]
     missed_filter = configuration.value("content_filter", entrance)
     if any(hold.missed != (missed_filter,) for hold in holds):
-        # This declines a site at which some held mail has missed another filter, or none. All of it is released through
-        # one port, which has one content_filter.
+        # Decline a site where some held mail has skipped a different filter, or none. All of it is released through one
+        # port, which has one content_filter.
         raise Refusal(
             f"a rule in {early_hold.rule.setting} holds mail before {early_hold.missed[0]}, "
             "and one port cannot give each released mail the filter that it has missed",
@@ -332,10 +334,10 @@ def _missed_filter(configuration: Configuration, holds: Sequence[Hold]) -> str:
 
 
 def _add_release_port(edits: Edits, configuration: Configuration, release: Endpoint, holds: Sequence[Hold]) -> None:
-    """Add the SMTP server at `release`, which does to released mail only what that has missed by being held."""
+    """Add the SMTP server at `release`, which applies only the processing that mail skipped by being held."""
     port = paths.listener(configuration, release)
     if port is not None and not _is_for_released_mail(configuration, port):
-        # This declines a site that uses the port for other mail, which would lose its checks to the overrides below.
+        # Decline a site that uses the port for other mail, which would lose its checks to the overrides below.
         raise Refusal(
             f"{port.key} in master.cf listens at {release}, and is not a port for released mail alone",
             subject=port.key,
@@ -355,7 +357,7 @@ def _add_release_port(edits: Edits, configuration: Configuration, release: Endpo
 
 
 def _is_for_released_mail(configuration: Configuration, port: MasterService) -> bool:
-    """Return False for a port that may have another use, such as the one at which a filter hands mail back."""
+    """Return False for a port that may have another use, such as a filter's reinjection port."""
     address = to_endpoint(port.name)
     has_own_cleanup = configuration.value("cleanup_service_name", port) == "release-cleanup"
     return (
@@ -368,7 +370,7 @@ def _is_for_released_mail(configuration: Configuration, port: MasterService) -> 
 def _add_mappings(
     edits: Edits, configuration: Configuration, port: MasterService, cleanup: MasterService, holds: Sequence[Hold]
 ) -> None:
-    """Have the port for released mail repeat no mapping, except for the copy to the archive."""
+    """Configure the port for released mail to repeat no address mapping, except for the copy to the archive."""
     options = "no_header_body_checks,no_unknown_recipient_checks"
     # If always_bcc acts before a mail is held, the archive is just one more held recipient. It would lack the mail that
     # is released to a user, unless the release makes a new copy.
@@ -392,7 +394,7 @@ def _add_mappings(
 def _override_all(
     edits: Edits, configuration: Configuration, service: MasterService, always: dict[str, str], if_set: dict[str, str]
 ) -> None:
-    """Give a service the values in `always`, and those in `if_set` for which it would otherwise have another one."""
+    """Override the service's parameters in `always`, and those in `if_set` that have a different, nonempty value."""
     for name, value in always.items():
         edits.override(service, name, value)
     for name, value in if_set.items():

@@ -1,7 +1,8 @@
-"""Finds the clients that the relay restrictions let relay, and that the recipient restrictions refuse.
+"""Finds clients that the relay restrictions allow to relay, but that the recipient restrictions refuse.
 
-Releases up to 0.5 showed lines for main.cf with `reject_unauth_destination`, which had that effect. A site may also
-refuse such clients on purpose. So there is a finding only if the list looks like those lines, and otherwise a remark.
+Releases up to 0.5 suggested lines for main.cf with `reject_unauth_destination`, which had that effect. A site may also
+refuse such clients on purpose, so the result is a finding only if the list looks like those lines, and otherwise a
+remark.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from raftcluster.mail.postfix.use import RUN_LINES
 
 _BARRIER: Final = "reject_unauth_destination"
 _FORMER_LIST: Final = [OWN_NETWORKS, _BARRIER]
-"""The README and the quick start put these before the policy check, and undoing the quick start left them."""
+"""The restrictions that the README and quick start put before the policy check. Undoing the quick start left them."""
 
 
 def check(configuration: Configuration, server: MasterService, policy: str) -> list[Finding]:
-    """Return the findings about clients that a former line keeps from relaying at this server."""
+    """Return the findings about clients that a formerly suggested line keeps from relaying at this server."""
     findings: list[Finding] = []
     for *before, last in policy_services.ways_to_greylist(configuration, server, policy):
         if last.name == ASK:
@@ -31,7 +32,7 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> l
 
 
 def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
-    """Yield a sentence for each kind of refused clients of which it is not known whether the site wants them."""
+    """Yield a remark for each kind of refused client that the site may or may not want to relay."""
     for server in paths.servers(configuration):
         if check(configuration, server, policy):
             continue
@@ -57,7 +58,7 @@ def _check_former_list(configuration: Configuration, server: MasterService, poli
 
 
 def _has_port_for_logins(configuration: Configuration) -> bool:
-    """Return True if there is a submission port at which main.cf does not refuse the clients that have logged in."""
+    """Return True if there is a submission port at which main.cf does not refuse authenticated clients."""
     for server in filter(paths.is_for_submission, paths.servers(configuration)):
         if _has_clients(configuration, server, LOGINS) and RECIPIENTS in server.overrides:
             return True
@@ -65,7 +66,7 @@ def _has_port_for_logins(configuration: Configuration) -> bool:
 
 
 def _overruled_permits(configuration: Configuration, server: MasterService) -> list[str]:
-    """Return the server's permits for relaying that main.cf's recipient restrictions lack before their barrier."""
+    """Return the server's relay permits that are missing before the barrier in main.cf's recipient restrictions."""
     items = restrictions(configuration, server, RECIPIENTS)
     present = relaying.relay_permits(configuration, items)
     if present is None or RECIPIENTS in server.overrides or _BARRIER not in map(str, items):
@@ -88,9 +89,9 @@ def _has_clients(configuration: Configuration, server: MasterService, permit: st
 def _check_own_relay_list(
     configuration: Configuration, server: MasterService, before: Sequence[Restriction], policy: str
 ) -> Iterator[Finding]:
-    """Yield a finding if a barrier before the question rejects clients that this port's own relay restrictions permit.
+    """Yield a finding if a barrier before the policy check rejects clients that this port's relay list permits.
 
-    That happens if `reject_unauth_destination` was added to main.cf together with the question, for the sake of
+    That happens if `reject_unauth_destination` was added to main.cf together with the policy check, for the sake of
     another port. Mail has to pass both lists, so a permit in the relay restrictions does not get it past that barrier.
     """
     if all(entrance == server for entrance in paths.entrances(configuration)):

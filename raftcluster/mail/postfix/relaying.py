@@ -1,11 +1,11 @@
-"""Works out which mail gets how far in a list of restrictions.
+"""Determines how far each kind of mail gets in a list of restrictions.
 
 Postfix evaluates a list from left to right, until a restriction permits or rejects the mail. A permit ends only that
 list, so the mail has to get through the other lists as well.
 
 *Incoming* mail is for this site's domains, and *outgoing* mail is relayed to other sites. A *barrier* is a restriction
-that rejects all outgoing mail, such as `reject_unauth_destination`. So a client can relay only if each list with a
-barrier permits it before that barrier.
+that rejects all outgoing mail, such as `reject_unauth_destination`. A client can therefore relay only if each list with
+a barrier permits it before that barrier.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CLIENT_PERMITS: Final = (
     "permit_tls_clientcerts",
     "permit_tls_all_clientcerts",
 )
-"""These permit a client and have no other effect, so repeating one at the end of a list changes nothing."""
+"""Restrictions that permit a client and have no other effect, so repeating one at the end of a list changes nothing."""
 
 _REJECT_ALL_RESTRICTIONS: Final = ("reject", "defer")
 _BARRIERS: Final = (
@@ -45,12 +45,12 @@ _PERMITS_THAT_NEVER_RELAY: Final = (
 )
 """The first two permit only incoming mail. Postfix ignores the allowlists where they would let a client relay."""
 _ACCEPT_ACTION: Final = re.compile(r"(?:ok|relay|permit|permit_auth_destination)\b|[0-9]+$", re.IGNORECASE)
-"""These actions of an access table accept incoming mail. According to access(5), a plain number means OK."""
+"""Matches the access table actions that accept incoming mail. According to access(5), a plain number means OK."""
 _NON_ACCEPT_ACTION: Final = re.compile(
     r"$|(?:reject|defer|defer_if_\w+|dunno|bcc|discard|filter|hold|info|prepend|redirect|warn)\b|[45]\d\d\s",
     re.IGNORECASE,
 )
-"""These actions surely permit no mail. One that matches neither pattern, such as a restriction class, may do so."""
+"""Matches actions that definitely permit no mail. One that matches neither pattern, such as a class, may do so."""
 _NON_REFUSING_ACTION: Final = re.compile(r"(?:ok|dunno|bcc|filter|hold|info|prepend|redirect|warn)\b", re.IGNORECASE)
 _DOMAIN_PARAMETERS: Final = ("mydestination", "relay_domains", "virtual_mailbox_domains")
 _MAILBOX_PARAMETERS: Final = ("virtual_mailbox_maps", "relay_recipient_maps")
@@ -67,7 +67,7 @@ def ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
 
 
 def reachable(items: Sequence[Restriction]) -> Sequence[Restriction]:
-    """Return a list up to and including the restriction that ends it for all mail."""
+    """Return the restrictions up to and including the one that ends the list for all mail."""
     for position, restriction in enumerate(items):
         if restriction.name == "permit" or rejects_all(restriction):
             return items[: position + 1]
@@ -80,7 +80,7 @@ def is_barrier(restriction: Restriction) -> bool:
 
 
 def may_refuse_outsiders(restriction: Restriction) -> bool:
-    """Return True for an access table that may do the work of a barrier.
+    """Return True for an access table that may act as a barrier against relaying.
 
     That is a table with a catch-all entry that may reject, or a table of clients that cannot be read.
     """
@@ -105,9 +105,9 @@ def relay_permits(configuration: Configuration, items: Sequence[Restriction]) ->
 
 
 def relaying_past(configuration: Configuration, service: MasterService, before: Sequence[Restriction]) -> list[str]:
-    """Return the permits whose clients may relay at this service, and are still in a list after `before`.
+    """Return the permits whose clients may relay at this service, and get past the restrictions `before`.
 
-    `permit_sasl_authenticated` is left out, because the policy server never defers a client that has logged in.
+    `permit_sasl_authenticated` is omitted, because the policy server never defers an authenticated client.
     """
     if relay_permits(configuration, before) is not None:
         return []  # No outgoing mail gets past a barrier.
@@ -134,13 +134,13 @@ def may_permit(restriction: Restriction) -> bool:
             return True  # The table is a database, or its file cannot be read.
         return not all(_NON_ACCEPT_ACTION.match(entry.action) for entry in entries)
     if restriction.name == "check_policy_service":
-        # A policy service may answer OK. With this attribute, the question only reports outgoing mail to the node.
+        # A policy service may answer OK. With this attribute, the check only reports outgoing mail to the node.
         return "policy_context=outgoing" not in restriction.argument.replace(" ", "")
     return restriction.name.startswith("permit")
 
 
 def may_accept_every_mailbox(configuration: Configuration, restriction: Restriction) -> bool:
-    """Return True for a table of recipients that cannot be read, or that accepts every mailbox which can be listed."""
+    """Return True for a recipient table that cannot be read, or that accepts every mailbox that can be listed."""
     if restriction.name != "check_recipient_access":
         return False
     entries = read_entries(restriction.table)
@@ -162,7 +162,7 @@ def rejects_all(restriction: Restriction) -> bool:
 def _never_relays(configuration: Configuration, restriction: Restriction) -> bool:
     """Return True if it is certain that this restriction permits only incoming mail.
 
-    A table of recipients does so if all that it may accept are the site's domains, or addresses at them.
+    For a recipient table, that is the case if it can accept only the site's domains, or addresses in them.
     """
     if restriction.name != "check_recipient_access":
         return restriction.name in _PERMITS_THAT_NEVER_RELAY
@@ -180,7 +180,7 @@ def _cost_of_repeating(permits: Sequence[str]) -> tuple[bool, int]:
 
 
 def _accepts_all_incoming(configuration: Configuration, restriction: Restriction) -> bool:
-    """Return True for a table that accepts everything, or each domain that main.cf names as the site's."""
+    """Return True for a table that accepts everything, or every domain that main.cf names as the site's."""
     if not re.fullmatch(r"check_(client|helo|sender|recipient)_access", restriction.name):
         return False
     entries = read_entries(restriction.table) or []
@@ -193,12 +193,12 @@ def _accepts_all_incoming(configuration: Configuration, restriction: Restriction
 
 
 def _accepted_keys(entries: Sequence[Entry]) -> set[str]:
-    """Return the keys, in lower case, for which an access table accepts mail."""
+    """Return the lowercased keys for which an access table accepts mail."""
     return {entry.key.lower() for entry in entries if _ACCEPT_ACTION.match(entry.action)}
 
 
 def _listed_mailboxes(configuration: Configuration) -> list[str]:
-    """Return the addresses, in lower case, in those tables of valid recipients that can be read."""
+    """Return the lowercased addresses in the readable tables of valid recipients."""
     mailboxes = []
     for parameter in _MAILBOX_PARAMETERS:
         for table in split_list(configuration.value(parameter)):

@@ -1,4 +1,4 @@
-"""Reads the lists of restrictions that an SMTP server of Postfix goes through, and notes where each is written."""
+"""Parses the restriction lists of a Postfix SMTP server, and records where each restriction is written."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SENDERS: Final = "smtpd_sender_restrictions"
 RELAYING: Final = "smtpd_relay_restrictions"
 RECIPIENTS: Final = "smtpd_recipient_restrictions"
 BEFORE_RCPT: Final = ("smtpd_client_restrictions", "smtpd_helo_restrictions", SENDERS)
-"""With `smtpd_delay_reject`, which is the default, Postfix waits until RCPT TO before it evaluates these lists."""
+"""The lists that precede RCPT TO. With `smtpd_delay_reject`, the default, Postfix still evaluates them at RCPT TO."""
 AT_RCPT: Final = (RELAYING, RECIPIENTS)
 AFTER_RCPT: Final = ("smtpd_data_restrictions", "smtpd_end_of_data_restrictions")
 LISTS: Final = (*BEFORE_RCPT, *AT_RCPT, *AFTER_RCPT)
@@ -20,24 +20,24 @@ TRIAL: Final = "warn_if_reject"
 
 
 class Restriction(NamedTuple):
-    """Describes one restriction of a list, together with its argument."""
+    """One restriction of a list, together with its argument."""
 
     name: str
-    """The name is in lower case. A table that stands alone gets the name that Postfix assumes for it."""
+    """The lowercased name. A bare table gets the name that Postfix implies for it."""
     argument: str
     is_trial: bool
-    """This is True after `warn_if_reject`, with which Postfix logs a warning instead of rejecting the mail."""
+    """True after `warn_if_reject`, with which Postfix logs a warning instead of rejecting the mail."""
     setting: str
-    """It is written in this setting, which may be a restriction class or a parameter that the list refers to."""
+    """The setting that contains the restriction: the list itself, a restriction class, or a referenced parameter."""
     span: tuple[int, int] | None
-    """It begins and ends at these offsets of that text. Within a condition, it may have no span of its own."""
+    """Start and end offsets in the setting's text. None if it has no text of its own, as within a condition."""
 
     def __str__(self) -> str:
         return f"{self.name} {self.argument}".strip()
 
     @property
     def table(self) -> str:
-        """Return the access table that it consults, or an empty string."""
+        """The access table that the restriction consults, or an empty string."""
         if not WITH_TABLE.fullmatch(self.name):
             return ""
         if not self.argument.startswith("{"):
@@ -48,7 +48,7 @@ class Restriction(NamedTuple):
 
 
 class _Word(NamedTuple):
-    """Holds one expanded item of a list, and says where it is written, as a `Restriction` does."""
+    """One expanded item of a list, with its location as in `Restriction`."""
 
     text: str
     setting: str
@@ -56,12 +56,12 @@ class _Word(NamedTuple):
 
 
 def restrictions(configuration: Configuration, service: MasterService | None, name: str) -> list[Restriction]:
-    """Return the service's list or class `name`, with the content of each class in the place of its name."""
+    """Return the service's list or class `name`, with each class name replaced by the content of the class."""
     return list(_read(configuration, service, (name,), is_trial=False))
 
 
 def all_restrictions(configuration: Configuration, service: MasterService | None) -> list[Restriction]:
-    """Return the restrictions of all lists and classes of a service, each once."""
+    """Return the restrictions of all lists and classes of a service, without duplicates."""
     names = (*LISTS, *configuration.classes(service))
     items = []
     for name in names:
@@ -70,7 +70,7 @@ def all_restrictions(configuration: Configuration, service: MasterService | None
 
 
 def lists_at_rcpt(configuration: Configuration, service: MasterService) -> tuple[str, ...]:
-    """Return the names of the lists that know the recipient, in the order in which the service goes through them."""
+    """Return the names of the lists that know the recipient, in the order in which the service evaluates them."""
     if configuration.is_on("smtpd_relay_before_recipient_restrictions", service):
         names = (RELAYING, RECIPIENTS)
     else:
@@ -83,10 +83,10 @@ def lists_at_rcpt(configuration: Configuration, service: MasterService) -> tuple
 def _read(
     configuration: Configuration, service: MasterService | None, path: tuple[str, ...], *, is_trial: bool
 ) -> Iterator[Restriction]:
-    """Yield the restrictions of the list or class that is the last in `path`.
+    """Yield the restrictions of the last list or class in `path`.
 
-    `path` has the name of a list, and then those of the classes through which the last is reached. `is_trial` says
-    that `warn_if_reject` stands before one of those classes.
+    `path` is the name of a list, followed by the names of the nested classes that lead to the last one. `is_trial`
+    means that `warn_if_reject` precedes one of those classes.
     """
     classes = configuration.classes(service)
     words = _words(configuration, service, path[-1])
@@ -94,7 +94,7 @@ def _read(
     for word in words:
         name = word.text.lower()
         if name == TRIAL:
-            pending_trial = word  # It is no restriction by itself, but changes the next one.
+            pending_trial = word  # Not a restriction by itself; it modifies the next one.
             continue
         is_word_on_trial = is_trial or pending_trial is not None
         pending_trial = None
@@ -127,7 +127,7 @@ def _joint_span(word: _Word, argument: _Word) -> tuple[int, int] | None:
 
 
 def _words(configuration: Configuration, service: MasterService | None, name: str) -> Iterator[_Word]:
-    """Yield the expanded items of a parameter. `postconf` has refused a variable that contains itself."""
+    """Yield the expanded items of a parameter. Self-referencing variables were already rejected by `postconf`."""
     setting = configuration.setting(name, service)
     text = configuration.as_written(setting)
     for start, end in item_spans(text):

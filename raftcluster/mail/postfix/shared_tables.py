@@ -17,13 +17,13 @@ from raftcluster.mail.postconf import Configuration, split_list
 from raftcluster.mail.postfix.edits import Edits
 
 _TABLE_LIST_SUFFIXES: Final = ("_maps", "_checks", "_domains", "mydestination", "mynetworks", "postscreen_access_list")
-"""A parameter whose name ends like this takes a table as it is. A restriction needs a word before it."""
+"""Name suffixes of the parameters that accept a bare table. In restriction lists, a table needs a keyword before it."""
 
 
 def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
-    """Add the table `CHANGED` to each list that names such a file in `folder`, and would miss its changes.
+    """Add the `CHANGED` table to each list that names an unindexed file in `folder` and would miss its changes.
 
-    Which file serves which purpose is the administrator's choice, so no line names a file for the first time.
+    Which file serves which purpose is the administrator's choice, so no command adds a new reference to a shared file.
     """
     changed = Path(folder, CHANGED)
     if not exists(changed):  # The node has not written it yet, and a missing table defers mail.
@@ -38,14 +38,14 @@ def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
             continue
         table = f"${{default_database_type}}:{changed}"
         if use.is_proxied:
-            table = f"proxy:{table}"  # It is proxymap(8) that has read the file, so that process has to restart.
+            table = f"proxy:{table}"  # proxymap(8) reads the file, so that is the process that must restart.
         if (use.setting, table) in added:
             continue
         if all(_names_another_list(item) for item in split_list(edits.written(use.setting))):
             continue
         has_restrictions = use.parameter.endswith("_restrictions") or use.parameter in configuration.classes()
         if not has_restrictions and not use.parameter.endswith(_TABLE_LIST_SUFFIXES):
-            continue  # It is not known that this parameter can take a further table.
+            continue  # This parameter is not known to accept another table.
 
         # proxymap(8) serves only the tables in proxy_read_maps. The table is added there first, since a process that
         # starts between the two commands would fail.
@@ -60,5 +60,5 @@ def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
 
 
 def _names_another_list(item: str) -> bool:
-    """Return True for an item such as `$header_checks`, whose list gets the table itself."""
+    """Return True for a reference such as `$header_checks` to another list, which gets the table itself."""
     return item.startswith("$") and item.rstrip("})").endswith((*_TABLE_LIST_SUFFIXES, "_restrictions"))

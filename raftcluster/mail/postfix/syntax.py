@@ -1,4 +1,4 @@
-"""Finds the typing errors with which an SMTP server of Postfix does not start, or defers mail."""
+"""Finds typos that keep a Postfix SMTP server from starting, or make it defer mail."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictio
 from raftcluster.mail.restriction_names import NEWEST_POSTFIX, REMOVED_IN_3_9, WITH_ARGUMENT, WITH_TABLE, is_restriction
 
 _TIME_PATTERN: Final = r"0*[1-9][0-9]*[smhdw]?"
-"""A time is a positive number, with an optional unit from seconds to weeks."""
+"""Pattern of a time value: a positive number, with an optional unit from seconds to weeks."""
 _POLICY_ATTRIBUTE_PATTERNS: Final = {
     "timeout": _TIME_PATTERN,
     "max_idle": _TIME_PATTERN,
@@ -26,25 +26,25 @@ _POLICY_ATTRIBUTE_PATTERNS: Final = {
     "default_action": r".+",
     "policy_context": r".*",
 }
-"""These are the attributes of a policy service, each with the pattern of its values."""
+"""The attributes of a policy service, each with the pattern of its valid values."""
 
 
 class Mistake(NamedTuple):
-    """Describes a typing error in one setting."""
+    """A typo in one setting."""
 
     setting: str
     fault: str
-    """This clause says what is wrong."""
+    """A clause that describes what is wrong."""
     is_certain: bool = True
-    """This is False if Postfix may understand it. A version that is newer than these rules may know more words."""
+    """False if Postfix may understand the setting after all. Versions newer than these rules may know more keywords."""
 
     def to_refusal(self) -> Refusal:
-        """Return the error with which a site is declined for this mistake."""
+        """Return the error that declines a site because of this mistake."""
         return Refusal(f"in {self.setting}, {self.fault}", subject=self.setting, remedy="correct that first")
 
 
 def all_mistakes(configuration: Configuration) -> Iterator[Mistake]:
-    """Yield the typing errors that concern any service which takes mail."""
+    """Yield the typos that affect any service that accepts mail."""
     for server in paths.servers(configuration):
         yield from mistakes(configuration, server)
     for pickup in paths.services_running(configuration, "pickup"):
@@ -53,7 +53,7 @@ def all_mistakes(configuration: Configuration) -> Iterator[Mistake]:
 
 
 def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mistake]:
-    """Yield the typing errors in the restrictions of an SMTP server, and in the checks of its cleanup service."""
+    """Yield the typos in the restrictions of an SMTP server, and in the checks of its cleanup service."""
     for name in (*LISTS, *configuration.classes(server)):
         if name not in LISTS and not configuration.value(name, server):
             yield Mistake("smtpd_restriction_classes", f"the class `{name}` has no definition")
@@ -63,7 +63,7 @@ def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mi
 
 
 def _list_mistakes(configuration: Configuration, items: Sequence[Restriction]) -> Iterator[Mistake]:
-    """Yield the typing errors in one list. A wrong name counts only where mail can get, a wrong argument anywhere."""
+    """Yield the typos in one list. A wrong name counts only if mail can reach it; a wrong argument always counts."""
     for restriction in items:
         if fault := _argument_fault(configuration, restriction):
             yield Mistake(restriction.setting, fault)
@@ -85,7 +85,7 @@ def _list_mistakes(configuration: Configuration, items: Sequence[Restriction]) -
 
 
 def entry_mistakes(service: MasterService) -> Iterator[Mistake]:
-    """Yield the first word in the entry of an smtpd, pickup, cleanup or lmtp service that is not an option."""
+    """Yield a mistake for the first non-option word in the entry of an smtpd, pickup, cleanup or lmtp service."""
     words = iter(split_list(service.arguments.replace(",", ";")))  # Commas separate nothing in master.cf.
     for word in words:
         if word == "-o" and "=" in next(words, ""):
@@ -100,7 +100,7 @@ def entry_mistakes(service: MasterService) -> Iterator[Mistake]:
 
 
 def _cleanup_mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mistake]:
-    """Yield the typing errors in the cleanup service that `server` uses, and in its header and body checks."""
+    """Yield the typos in the cleanup service that `server` uses, and in its header and body checks."""
     cleanup = paths.cleanup(configuration, server)
     if cleanup is None or cleanup.command != "cleanup":
         fault = f"master.cf has no cleanup service `{configuration.value('cleanup_service_name', server)}`"

@@ -1,4 +1,4 @@
-"""Reads the entries of Postfix's lookup tables, as far as that is possible without asking a database server."""
+"""Reads the entries of Postfix's lookup tables, as far as that is possible without querying a database server."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from typing import Final, NamedTuple
 from raftcluster.mail.postconf import logical_lines, split_entry, split_list
 
 MAX_TABLE_BYTES: Final = 1024 * 1024
-"""A larger file counts as unreadable. Such files list addresses, and the node would read them again every minute."""
+"""Size above which a file counts as unreadable. Such files list addresses, and would be reread every minute."""
 FILE_TABLE_TYPES: Final = ("btree", "cdb", "cidr", "dbm", "hash", "lmdb", "pcre", "regexp", "sdbm", "texthash")
-"""The name of a table of these types is the path of a text file with its entries."""
+"""The table types whose name is the path of a text file with the entries."""
 
 
 class Entry(NamedTuple):
-    """Holds one entry of a table."""
+    """One entry of a lookup table."""
 
     key: str
-    """This is a key or a pattern. It is empty in a static table."""
+    """A key or a pattern. Empty in a static table."""
     action: str
 
     @property
     def matches_all(self) -> bool:
-        """Return True for the key of a static table, for 0.0.0.0/0, and for patterns such as `/./` and `/^.*$/`."""
+        """Whether the key is a catch-all: that of a static table, 0.0.0.0/0, or a pattern such as `/./` or `/^.*$/`."""
         return re.fullmatch(r"|0\.0\.0\.0/0|/\^?(?:\.[*+]?)?/|/\^?\.[*+]\$/", self.key) is not None
 
 
@@ -44,7 +44,7 @@ def read_entries(table: str) -> list[Entry] | None:
         return entries
     if kind not in FILE_TABLE_TYPES:
         return None
-    # Since Postfix 3.7, the rules of a cidr, pcre or regexp table may stand in the place of the file's name.
+    # Since Postfix 3.7, the rules of a cidr, pcre or regexp table may be given inline instead of a file name.
     lines = _inline_items(name) if name.startswith("{") else _read_lines(name)
     if lines is None:
         return None
@@ -52,7 +52,7 @@ def read_entries(table: str) -> list[Entry] | None:
 
 
 def without_braces(text: str) -> str:
-    """Return what stands within the outer braces, or the text itself if it has none."""
+    """Return the text inside the outer braces, or the text itself if it has none."""
     return text[1:-1].strip() if text.startswith("{") and text.endswith("}") else text
 
 

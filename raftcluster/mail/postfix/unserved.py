@@ -1,6 +1,6 @@
-"""Finds the ports of this host at which Postfix expects a node, and no program listens.
+"""Finds the ports of this host on which Postfix expects a node, but no program is listening.
 
-That happens when a node is started without the options that it had, or with other addresses.
+That happens when a node is started without its previous options, or with different addresses.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from raftcluster.mail.postfix.quarantine_check import USUAL_NODE, no_quarantine_
 from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 
 _SOCKET_LISTS: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
-"""In these files, the kernel lists the TCP sockets of this host."""
+"""The files in which the kernel lists this host's TCP sockets."""
 _LISTEN_STATE: Final = "0A"
-"""The kernel's lists have this state for a socket that listens."""
+"""The state code of a listening socket in the kernel's lists."""
 _NODE_ADDRESS: Final = re.compile(r"raftcluster|:(?:10023|9781)$")
-"""This finds the addresses that the manual gives to a node's policy server."""
+"""Matches the addresses that the manual gives to a node's policy server."""
 
 
 def check_quarantine(configuration: Configuration) -> Iterator[Finding]:
-    """Yield the rules that hand marked mail to a quarantine which does not run."""
+    """Yield a finding for each rule that sends marked mail to a quarantine that is not running."""
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         target = to_endpoint(rule.next_hop)
         if _is_unserved(target):
@@ -33,7 +33,7 @@ def check_quarantine(configuration: Configuration) -> Iterator[Finding]:
 
 
 def check_policy(configuration: Configuration, policy: str | None) -> Iterator[Finding]:
-    """Yield the questions to a policy server that does not run, unless Postfix asks the node's own at `policy`."""
+    """Yield findings for checks of a policy server that is not running, unless Postfix queries the one at `policy`."""
     address_by_question = {}
     for server in paths.servers(configuration):
         for question in policy_services.questions(configuration, server):
@@ -50,9 +50,9 @@ def check_policy(configuration: Configuration, policy: str | None) -> Iterator[F
 
 
 def _is_for_node(configuration: Configuration, argument: str) -> bool:
-    """Return True if the argument of a question looks like one that a node has printed.
+    """Return True if the argument of a policy check looks like one that a node printed.
 
-    Other policy services have a timeout and a default action, too. So the address or the values must be a node's.
+    Other policy services also have a timeout and a default action, so the address or the values must be a node's.
     """
     asked = policy_services.address(argument)
     attributes = policy_services.attributes(argument)
@@ -73,14 +73,14 @@ def _is_unanswered(configuration: Configuration, asked: str) -> bool:
 
 
 def _is_unserved(endpoint: Endpoint) -> bool:
-    """Return True for a loopback address whose port the kernel lists for no listener. Nothing is connected to."""
+    """Return True for a loopback address whose port has no listener in the kernel's lists. Makes no connection."""
     ports = _listening_ports()
-    # The node itself listens, so without any port the lists cannot be read, and nothing is known.
+    # The node itself listens, so an empty set means that the lists cannot be read, and nothing is known.
     return endpoint.is_loopback and bool(ports) and endpoint.port not in ports
 
 
 def _listening_ports() -> set[int]:
-    """Return the TCP ports at which any program on this host listens."""
+    """Return the TCP ports on which any program on this host listens."""
     rows = []
     for path in _SOCKET_LISTS:
         with suppress(OSError):

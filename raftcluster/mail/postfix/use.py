@@ -11,17 +11,17 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import host_of, spell_address
 
 Marker = Literal["milter", "content-filter", "client"]
-"""Who adds the header that marks a mail: a milter, a filter that hands mail back, or a gateway before this Postfix."""
+"""What adds the spam header: a milter, a filter that reinjects mail, or a gateway in front of this Postfix."""
 
 RELEASE: Final = "127.0.0.1:9780"
 RUN_LINES: Final = "Run the commands that `raftcluster postfix lines` prints."
-"""This is the remedy for most findings."""
+"""The remedy for most findings."""
 _PORT_BY_SERVICE_NAME: Final = {"smtp": 25, "lmtp": 24, "submission": 587, "submissions": 465, "smtps": 465}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PostfixUse:
-    """The features that a site uses. One whose address or folder is None is not in use.
+    """The features that a site uses. A feature whose address or folder is None is not in use.
 
     Raises:
         Rejected: An address is malformed.
@@ -30,19 +30,19 @@ class PostfixUse:
     policy: str | None = None
     """The address of the policy server: `inet:HOST:PORT`, `HOST:PORT` or `unix:PATH`."""
     restriction: str | None = None
-    """The restriction that asks the policy server, as the node prints it. By default mail passes while it is down."""
+    """The restriction that queries the policy server, as the node prints it. By default, mail passes if it is down."""
     quarantine: str | None = None
-    """The `HOST:PORT` at which the node takes marked mail."""
+    """The `HOST:PORT` on which the node accepts marked mail."""
     release: str = RELEASE
     """The `HOST:PORT` to which the node hands released mail."""
     files: str | None = None
     """The folder of the shared tables."""
     marked_by: Marker | None = None
-    """Who marks mail for the quarantine. By default that is derived from the site's milters and content filter."""
+    """What marks mail for the quarantine. By default, it is derived from the site's milters and content filter."""
     has_no_quarantine: bool = False
-    """True if the node is known to run none, so that a rule which leads to it is a finding."""
+    """True if the node is known to run no quarantine, so that a rule that leads to one is a finding."""
     has_no_files: bool = False
-    """True if the node is known to write no shared tables, so that one which Postfix reads is a finding."""
+    """True if the node is known to write no shared tables, so that Postfix reading one is a finding."""
 
     def __post_init__(self) -> None:
         policy = self.policy
@@ -71,7 +71,7 @@ class PostfixUse:
 
 
 class Endpoint(NamedTuple):
-    """Holds a TCP address. An empty host means every address of this host, and the port 0 an unknown one."""
+    """A TCP address. An empty host means every address of this host, and port 0 means an unknown port."""
 
     host: str
     port: int
@@ -81,33 +81,34 @@ class Endpoint(NamedTuple):
 
     @property
     def bracketed_host(self) -> str:
-        """Return the host, in brackets if it is an IPv6 address."""
+        """The host, in brackets if it is an IPv6 address."""
         return f"[{self.host}]" if ":" in self.host else self.host
 
     @property
     def is_wildcard(self) -> bool:
-        """Return True if a server with this address listens at every address of its host."""
+        """Whether a server with this address listens on every address of its host."""
         return self.host in ("", "0.0.0.0", "::")
 
     @property
     def is_loopback(self) -> bool:
-        """Return True for a loopback address or `localhost`. No name is looked up."""
+        """Whether the host is a loopback address or `localhost`. Does no DNS lookup."""
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
             return self.host == "localhost"
 
     def accepts(self, target: Endpoint) -> bool:
-        """Return True if a server that listens here gets the connections to `target`."""
+        """Return True if a server listening on this endpoint receives the connections to `target`."""
         hosts = {self.host, target.host}
         is_same_host = len(hosts) == 1 or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"})
         return self.port == target.port and (self.is_wildcard or is_same_host)
 
 
 def to_endpoint(address: str) -> Endpoint:
-    """Read `HOST:PORT`, `[HOST]:PORT` or `PORT`, with or without `inet:` before it.
+    """Parse `HOST:PORT`, `[HOST]:PORT` or `PORT`, with an optional `inet:` prefix.
 
-    This is the syntax of Postfix's files, in which a port may have a name. Unlike `to_address`, it refuses nothing.
+    This is the syntax of Postfix's files, in which a port may be a service name. Unlike `to_address`, it rejects
+    nothing.
     """
     host, _, port = address.removeprefix("inet:").rpartition(":")
     number = int(port) if port.isascii() and port.isdigit() else _PORT_BY_SERVICE_NAME.get(port, 0)
