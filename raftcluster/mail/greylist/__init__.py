@@ -1,32 +1,32 @@
-"""The greylist, `node.greylist`: mail of an unknown triplet is deferred until its sender retries, at any node.
+"""The greylist, `node.greylist`: mail with an unknown triplet is deferred until its sender retries, at any node.
 
-To follow a check, begin with `stages/`. DESIGN.md gives the reasons for the decisions that concern several files.
+To follow a check, start with `stages/`. DESIGN.md explains the design decisions that span several files.
 
 ==============  =========================================================================================
-`api`           is what a program calls. `remote`, `signatures` and `worker` offer it to other processes.
-`stages/`       takes each check from its mail to its answer.
-`request`       makes the command of a check, and `verdict` and `reply` are its answer.
-`machine/`      has the replicated records and settings, and decides a check on every node.
-`envelope/`     has the forms of addresses, and judges the names of clients.
-`lists/`        exempts mail or enforces a wait, by the operator's entries.
-`exempt/`       exempts mail out of the box.
-`dns/`          looks up SPF records and block lists.
-`inherited/`    finds the records of a previous greylister, which `importers/` has read from its files.
-`local/`        decides without the cluster.
-`settings/`     keeps the settings at hand.
-`explain/`      tells the verdict that a mail would get.
-`records/`      lists, forgets, exports and adds records outside a check.
-`extension`     joins all this to a node, with `activity`, `audit`, `panels` and `web/` for its operator.
+`api`           The application's API. `remote`, `signatures` and `worker` expose it to other processes.
+`stages/`       The pipeline that takes each check from mail to answer.
+`request`       Builds the command for a check. `verdict` and `reply` represent the answer.
+`machine/`      The replicated records and settings. Decides each check on every node.
+`envelope/`     Address forms and the classification of client names.
+`lists/`        The operator's entries, which exempt mail or enforce a wait.
+`exempt/`       Built-in exemptions.
+`dns/`          SPF and blocklist lookups.
+`inherited/`    Lookup of a previous greylister's records, which `importers/` reads from its files.
+`local/`        Decisions without the cluster.
+`settings/`     The node's cached copy of the settings.
+`explain/`      Reports the verdict that a mail would get.
+`records/`      Lists, forgets, exports and adds records outside a check.
+`extension`     Attaches all this to a node, with `activity`, `audit`, `panels` and `web/` for operators.
 ==============  =========================================================================================
 
-A verdict that is not degraded follows from a committed record, or its reason says why no record was needed. With the
-setting `replicate` off, it follows from this node's own record, joined with the committed one.
+A verdict that is not degraded is based on a committed record, or its reason explains why no record was needed. With the
+setting `replicate` off, it is based on this node's local record, joined with the committed one.
 """
 
 from raftcluster.internal import former_names
 
-# Programs may import these modules by their former paths, because they have the classes of the API's parts, or because
-# the reference has named them.
+# Applications may import these modules by their former paths, because they define classes of the API or were named in
+# the reference.
 former_names.register(
     {
         f"{__name__}.correspondents": f"{__name__}.records.correspondents",

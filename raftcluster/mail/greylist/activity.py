@@ -1,6 +1,6 @@
-"""A node's latest checks, in memory: counters for the metrics, rates and waiting senders for the status page.
+"""In-memory statistics on a node's recent checks: counters for metrics, rates and waiting senders for the status page.
 
-Members exchange ages instead of times, so that their wall clocks need not agree.
+Members exchange ages instead of timestamps, so that their wall clocks need not agree.
 """
 
 from __future__ import annotations
@@ -23,50 +23,50 @@ from raftcluster.mail.text import printable
 from raftcluster.status import Deferral, Rates, WaitingRow
 
 ACTIVITY_SECONDS: Final = 310
-"""The counts per second are kept this long, which gives five minutes of means over ten seconds."""
+"""How long per-second counts are kept: enough for five minutes of ten-second averages."""
 ACTIVITY_DEFERRALS: Final = 100
-"""The status page lists this many of the latest deferrals."""
+"""Number of recent deferrals that the status page lists."""
 ACTIVITY_PASSES: Final = 1_000
-"""This many of the latest passes are kept, to take their deferrals off the list of the status page."""
+"""Number of recent passes that are kept in order to remove their deferrals from the status page."""
 ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
-"""Deferred mail that is not tried again for this long counts as never having come back, as in the report."""
+"""Time without a retry after which deferred mail counts as abandoned, as in the report."""
 
 
 NO_VERDICT: Final = "none"
-"""The action under which a request is counted that has received no verdict."""
+"""The action label for requests that received no verdict."""
 _BY_RECORD = ("new", "early", "waited", "known")
-"""A verdict with one of these reasons comes from a record, so it shows that the cluster works."""
+"""Reasons of verdicts that are based on a record, and thus show that the cluster is working."""
 
 
 class LatestChecks(TypedDict):
-    """The checks that a node remembers."""
+    """The recent deferrals and passes that a node remembers."""
 
     deferrals: list[Deferral]
     passes: list[tuple[int, float]]
-    """Each item has the number of a passed mail's envelope, and the seconds since it passed."""
+    """(envelope hash, seconds since it passed) for each passed mail."""
     horizon: float
     """The age beyond which passes are forgotten."""
 
 
 class Activity:
-    """Counts this node's checks, and remembers the latest ones. Any thread may call it.
+    """Counts this node's checks, and remembers the most recent ones. Thread-safe.
 
-    Adding is on the path of every check, so as much work as possible is left to the methods that read.
+    The `add` methods are on the path of every check, so as much work as possible is left to the methods that read.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may call in during a call.
         self._counts: defaultdict[tuple[str, str, bool], int] = defaultdict(int)
+        # Degraded verdicts that workers issued while they were waiting for this node to start.
         self._before_start = 0
-        """This many of the degraded verdicts were given by workers that waited for this node to start."""
+        # [second, checks, deferrals] for each second in which mail was checked.
         self._seconds: deque[list[int]] = deque(maxlen=ACTIVITY_SECONDS + 1)
-        """Each second in which mail was checked has an item [second, checks, deferrals]."""
         self._deferrals: deque[tuple[float, Mail, Verdict]] = deque(maxlen=ACTIVITY_DEFERRALS)
         self._passes: deque[tuple[float, Mail]] = deque(maxlen=ACTIVITY_PASSES)
 
     def add(self, mail: Mail, verdict: Verdict) -> None:
-        """Count a check as `add_many` does, at half the cost of a batch of one."""
+        """Count a single check. Equivalent to `add_many` with a batch of one, at half the cost."""
         with self._lock:
             now = self._clock()
             self._counts[verdict.action, verdict.reason, verdict.degraded] += 1
@@ -94,16 +94,16 @@ class Activity:
             self._add_to_second(int(now), len(mails), deferred)
 
     def add_undecided(self, action: str, reason: str, is_degraded: bool, count: int, *, is_before_start: bool) -> None:
-        """Count verdicts that a worker has given by itself. Their mails and times are unknown, so no rate has them."""
+        """Count verdicts that a worker issued on its own. Their mails and times are unknown, so rates omit them."""
         with self._lock:
             self._counts[action, reason, is_degraded] += count
             if is_before_start and is_degraded:
                 self._before_start += count
 
     def add_unanswered(self, reason: str, count: int) -> None:
-        """Count requests that have received no verdict at all, whichever way they came in.
+        """Count requests that received no verdict at all, regardless of how they arrived.
 
-        They count as degraded, except for the calls that were refused for an invalid argument.
+        They count as degraded, except for calls that were rejected for an invalid argument.
         """
         with self._lock:
             self._counts[NO_VERDICT, reason, reason != Rejected.code] += count
@@ -116,15 +116,15 @@ class Activity:
             last[2] += deferrals
 
     def counts(self) -> dict[tuple[str, str, bool], int]:
-        """Return the numbers of checks since the start, with (action, reason, degraded) as the key."""
+        """Return the number of checks since startup, keyed by (action, reason, degraded)."""
         with self._lock:
             return dict(self._counts)
 
     def decided(self) -> tuple[int, int]:
-        """Return how many checks since the start were decided by a record, and how many have failed.
+        """Return how many checks since startup were decided by a record, and how many failed.
 
-        A check has failed if it was answered without the cluster, or not at all. The alarms come from these numbers. A
-        restart is no fault, so what workers have decided during it is left out.
+        A check failed if it was answered without the cluster, or not at all. The alarms are derived from these numbers.
+        A restart is not a fault, so verdicts that workers issued during it are excluded.
         """
         with self._lock:
             counts = [(reason, degraded, count) for (_, reason, degraded), count in self.counts().items()]
@@ -173,11 +173,11 @@ class Activity:
 
 
 def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
-    """Return the deferrals after which no member has passed the mail, newest first.
+    """Return the deferrals whose mail has not passed at any member since, newest first.
 
-    `latest` has the result of `Activity.latest` for each member, by the member's name.
+    `latest` maps each member's name to its result of `Activity.latest`.
 
-    A deferral that is older than a member's memory of passes is left out: it may have passed there.
+    A deferral that is older than some member's horizon for passes is omitted, because the mail may have passed there.
     """
     horizon = min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values())])
     attempts: list[tuple[float, int, WaitingRow | None]] = []
@@ -194,7 +194,7 @@ def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
 
 
 def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRow]) -> float:
-    """Return for how many seconds into the past the result of `waiting_senders` is complete."""
+    """Return how many seconds back the result of `waiting_senders` is complete."""
     lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
     cuts = [max(ages) for ages in lists if len(ages) >= ACTIVITY_DEFERRALS]
     return min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])
@@ -202,7 +202,7 @@ def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRo
 
 @lru_cache(2 * ACTIVITY_PASSES)
 def _envelope(sender: str | bytes, recipient: str | bytes) -> int:
-    """Return a number that all attempts of a mail share, from whichever client they come."""
+    """Return a hash of the envelope that is the same for all attempts of a mail, from any client."""
     try:
         return zlib.crc32(plain_address(normal_sender(sender)) + b"\0" + plain_address(normal_recipient(recipient)))
     except Rejected:

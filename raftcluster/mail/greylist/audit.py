@@ -1,4 +1,4 @@
-"""What operators and programs have changed in the greylist, for the audit trail and as events."""
+"""Audit trails and events for the changes that operators and applications make to the greylist."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ _RECORDS_EVENTS: Final = {"forgotten": "greylist-forgotten", "imported": "greyli
 
 
 class SettingsTrail(AuditTrail):
-    """The revisions of the greylist's settings."""
+    """Audit trail of the revisions of the greylist's settings."""
 
     name = "greylist"
     machine = NAME
@@ -78,12 +78,12 @@ class SettingsTrail(AuditTrail):
 
 
 def _shown(setting: str, value: object) -> str:
-    """Return a setting with its value. The access keys of block lists are left out."""
+    """Format a setting and its value for display, with blocklist access keys masked."""
     return f"{setting} {without_keys(str(value)) if setting == 'dnsbl' else value}"
 
 
 class ListsTrail(AuditTrail):
-    """The revisions of the greylist's lists."""
+    """Audit trail of the revisions of the greylist's lists."""
 
     name = "lists"
     machine = lists.NAME
@@ -118,7 +118,7 @@ def _entries(change: lists.ListChange) -> list[str]:
 
 
 class RecordsTrail(AuditTrail):
-    """The acts by which records were forgotten or imported."""
+    """Audit trail of the operations that forgot or imported records."""
 
     name = "acts"
     machine = NAME

@@ -1,7 +1,7 @@
-"""Bounds the time for which checks wait to read changed settings, lists or allowed clients.
+"""Short timeouts for the reads of changed settings, lists or allowed clients that checks wait for.
 
-Other checks wait behind such a read, on the policy server's thread. So it is brief, and if the tick thread hangs, only
-the first one waits for it. The checks go on with what was read before.
+Other checks queue behind such a read on the policy server's thread. The read therefore times out quickly, and if the
+tick thread hangs, only the first read waits for it. Checks then continue with the previously read values.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from raftcluster.internal.own_state import reading_own_state
 T = TypeVar("T")
 
 BRIEF_READ_SECONDS: Final = 0.2
-"""A check waits this long for a read."""
+"""Timeout for a read that a check is waiting for."""
 
 
 class BriefReads:
-    """Runs the reads that checks wait for. Any thread may call it."""
+    """A circuit breaker around the reads that checks wait for. Thread-safe."""
 
     def __init__(self, call_soon: Callable[[Callable[[], None]], None] = lambda work: work()) -> None:
         """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
         self._call_soon = call_soon
+        # True from a failed read until the tick thread's next turn.
         self._is_suspended = False
-        """This is true from a read that has failed until the tick thread has taken its next turn."""
 
     def run(self, read: Callable[[float], T]) -> T:
-        """Return `read(deadline)`. Raises `Unavailable` at once while the tick thread is known to hang."""
+        """Return `read(deadline)`. Raises `Unavailable` immediately while the tick thread is known to be stuck."""
         if self._is_suspended:
             raise Unavailable("the node does not answer", subject="node", remedy="ask again")
         try:
@@ -42,7 +42,7 @@ class BriefReads:
         self._is_suspended = True
         try:
             self._call_soon(self._resume)
-        except RaftclusterError:  # The node has ended, so reads fail without waiting.
+        except RaftclusterError:  # The node has stopped, so reads fail without waiting.
             self._resume()
 
     def _resume(self) -> None:

@@ -39,10 +39,10 @@ TRAINING: Final = (
     "greylisting is in training, so all mail passes (to end the training: raftcluster greylist settings training=false)"
 )
 GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
-"""This command lets each host greylist while the other one is down."""
+"""The command that lets each of two hosts keep greylisting while the other is down."""
 NEW_SENDERS_PASS: Final = f"if one of the two hosts fails, the other lets every new sender pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
-"""The counters of these begin at 0, since a rate misses the first count of a new series."""
+"""Verdicts whose counters are exported from 0, because `rate()` misses the first increment of a new series."""
 _ERRORS_OF_WORKERS: Final = (
     errors.Unavailable,
     errors.OutcomeUnknown,
@@ -55,7 +55,7 @@ _ERRORS_OF_WORKERS: Final = (
     errors.Excluded,
 )
 _REASONS_OF_WORKERS: Final = frozenset(["authenticated", *(error.code for error in _ERRORS_OF_WORKERS)])
-"""Any other reason that a worker reports counts as `unavailable`, since each one becomes a series of the metrics."""
+"""Reasons accepted from workers. Any other counts as `unavailable`, because each reason creates a metric series."""
 
 
 class DecisionLog(Protocol):
@@ -75,7 +75,7 @@ class GreylistExtension(Extension, Rewindable):
     cluster_alarms = ("training",)
 
     def __init__(self, nameservers: str | Sequence[str] | None, get_log: Callable[[], DecisionLog]) -> None:
-        """`get_log` is called when the extension opens. Raises `Rejected` for a wrong name server."""
+        """Create the extension. `get_log` is called when it opens. Raises `Rejected` for an invalid name server."""
         self._nameservers = Nameservers.of(nameservers)
         self._get_log = get_log
         self._machine = GreylistMachine()
@@ -126,7 +126,7 @@ class GreylistExtension(Extension, Rewindable):
         self._wait_endings.start()
         self._members.start()
         self.probe.start()
-        if not self._node.is_arbiter:  # It gets no checks, and may run on a small machine.
+        if not self._node.is_arbiter:  # An arbiter gets no checks, and may run on a small machine.
             self._indexer.start()
         self.greylist._watch.start()  # noqa: SLF001 - Starting is no part of the public API.
 
@@ -150,7 +150,7 @@ class GreylistExtension(Extension, Rewindable):
         self._log.decided_many(mails, verdicts, source)
 
     def count_undecided(self, counts: Value, since: Value) -> None:
-        """Count the verdicts that a worker has given by itself, the first of them at the time `since`.
+        """Count the verdicts that a worker issued on its own. `since` is the time of the first one.
 
         Raises `Rejected` for a malformed report.
         """
@@ -172,7 +172,7 @@ class GreylistExtension(Extension, Rewindable):
         return warnings
 
     def alarms(self) -> Mapping[str, str]:
-        # The settings are read inside a query, to give a busy tick thread the time that the alarm monitor gives it.
+        # Read the settings inside a query, so that a busy tick thread gets the same timeout as from the alarm monitor.
         settings = self._node.query(NAME, lambda *_: self.greylist.settings(), deadline=limits.ALARM_SAMPLE_SECONDS)
         alarms = {"training": TRAINING} if settings.training else {}
         return alarms if self._node.is_arbiter else alarms | self.greylist.troubles()
@@ -195,10 +195,10 @@ class GreylistExtension(Extension, Rewindable):
         yield Metric("greylist_allowed_clients", "Clients that no longer wait.", stats["allowed_clients"])
 
     def worker_facts(self) -> Mapping[str, Value]:
-        """Return how a worker answers checks while the node is down."""
+        """Return the settings that a worker needs to answer checks while the node is down."""
         try:
             settings = self.greylist.settings()
-        except CANNOT_DECIDE as error:  # After `Unavailable`, the workers go on getting the last facts.
+        except CANNOT_DECIDE as error:  # On `Unavailable`, workers keep receiving the last known facts.
             raise Unavailable(error.message, subject=error.subject, remedy=error.remedy) from error
         without_node = [settings.without_cluster(), settings.delay, to_format(settings.text)]
         return {"without": without_node, "text": settings.text}
@@ -209,7 +209,7 @@ class GreylistExtension(Extension, Rewindable):
         return {"rates": self.activity.rates(), "latest": latest}
 
     def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:
-        """Add each member's rates, and the senders that wait for their retry."""
+        """Add each member's rates, and the senders that are waiting to retry, to the overview."""
         latest = {}
         for member in overview["members"]:
             answer = answers.get(member["id"], {})
@@ -230,7 +230,7 @@ class GreylistExtension(Extension, Rewindable):
 
 
 def _is_count(row: Value) -> bool:
-    """Return True for a row of a worker's report: an action, a reason, whether it is degraded, and a number."""
+    """Return True if `row` is a valid row of a worker's report: [action, reason, is degraded, count]."""
     match row:
         case ["pass" | "defer", str(), bool(), int(count)]:
             return 0 < count < WORKER_COUNT_LIMIT

@@ -1,4 +1,4 @@
-"""The greylist's panels on the dashboard for Grafana. Its alert rules are in rules.yml."""
+"""The greylist's panels on the Grafana dashboard. The alert rules are in rules.yml."""
 
 from typing import Final
 

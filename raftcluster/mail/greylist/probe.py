@@ -1,8 +1,8 @@
 """Probes that stand in for checks while no mail arrives.
 
-The alarm `degraded` is computed from the outcomes of checks, but it also makes a load balancer stop sending them. So
-after a check has failed, the node repeats a probe until it succeeds, and the alarms count the probes like checks. The
-alarm then lasts as long as the fault, and ends with it.
+The `degraded` alarm is computed from the outcomes of checks, but it also makes a load balancer stop sending checks.
+After a check fails, the node therefore repeats a probe until it succeeds, and the alarms count probes like checks. The
+alarm then lasts as long as the fault, and clears when the fault does.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 log = logging.getLogger("raftcluster.greylist")
 
 SUCCESSES: Final = 3
-"""After a failed probe, probing goes on until this many in a row have succeeded."""
+"""Number of consecutive successes needed to stop probing after a failed probe."""
 _NO_CHANGE: Final[Value] = ["merge", []]
-"""Takes the same path through the log as a check. It is rejected only when it is applied, and so changes no table."""
+"""A no-op command that takes the same path through the log as a check. It is rejected on apply, changing no table."""
 
 
 class CheckProbe(Background):
-    """Finds out whether a check would get a verdict from the cluster now. Any thread may call its methods."""
+    """Tests whether a check would currently get a verdict from the cluster. Thread-safe."""
 
     def __init__(self, host: Host, greylist: Greylist, activity: Activity, outage: Callable[[], Outage | None]) -> None:
         super().__init__("check-probe", first_pause=UNTIL_WOKEN)
@@ -43,13 +43,13 @@ class CheckProbe(Background):
         self.deadline = limits.CALL_SECONDS
         """Seconds within which the cluster must answer a probe."""
         self.has_room: Callable[[], bool] = lambda: True
-        """Returns False while the policy server refuses new connections."""
+        """Callback that returns False while the policy server is refusing new connections."""
         self._probes = CheckCounts()
         self._degraded = 0  # The number of failed checks at the last call of `counts`.
         self._answered = threading.Event()
 
     def counts(self) -> CheckCounts:
-        """Return the outcomes of all checks and probes since the start, and start probing if a check has failed."""
+        """Return the outcomes of all checks and probes since startup. Start probing if another check has failed."""
         decided, degraded = self._activity.decided()
         if degraded != self._degraded:
             self._degraded = degraded
@@ -58,7 +58,7 @@ class CheckProbe(Background):
         return CheckCounts(decided + probes.decided, degraded + probes.degraded)
 
     def close(self) -> None:
-        """End the thread, without waiting for the cluster's answer to a probe."""
+        """Stop the thread without waiting for the cluster to answer a pending probe."""
         self._closed.set()
         self._answered.set()
         super().close()
@@ -71,7 +71,7 @@ class CheckProbe(Background):
             if self._outage() is None:
                 has_succeeded = self._succeeds()
                 if has_succeeded and not successes_needed:
-                    break  # A probe that has not failed may be blind to the fault, so its success does not count.
+                    break  # A probe that never failed may not detect this fault, so its success does not count.
                 successes_needed = successes_needed - 1 if has_succeeded else SUCCESSES
                 before, checks = checks, self._activity.decided()
                 if checks == before:  # Otherwise there are real checks, which are better evidence.

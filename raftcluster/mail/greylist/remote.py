@@ -1,7 +1,7 @@
-"""The greylist in another process: its calls for workers and administrators. A worker's checks are in `worker`.
+"""Remote access to the greylist, for workers and administrators. A worker's checks are in `worker`.
 
-The calls for the lists and the records need much of the node's code, and few workers make them. So they have modules of
-their own, which a worker imports at their first use.
+The calls for lists and records pull in much of the node's code, and few workers use them. They therefore live in
+separate modules, which a worker imports on first use.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.greylist.records.remote import RemoteRecords
 
 WORKER_CHECK_SECONDS: Final = 60.0
-"""This is the longest deadline that a worker may give a check."""
+"""Maximum deadline for a worker's check."""
 
 
 CALLS: Final = CallTable()
@@ -51,7 +51,7 @@ _VERDICT_FIELDS: Final = attrgetter(*Verdict.__slots__)
 
 
 def is_check(fields: Value) -> bool:
-    """Return True for the arguments of a check, in the order in which `_submit_check` unpacks them."""
+    """Return True if `fields` are valid check arguments, in the order in which `_submit_check` unpacks them."""
     return type(fields) is list and tuple(map(type, fields)) in _CHECK_TYPES and fields[-1] > 0
 
 
@@ -86,7 +86,7 @@ CHECK: Final = CALLS.add(
 
 
 def _count_undecided(extension: Any, *, counts: Value, since: float) -> None:
-    """Count the verdicts that a worker has given without this node, as its `WorkerBacklog` reports them."""
+    """Count the verdicts that a worker issued without this node, as reported by its `WorkerBacklog`."""
     extension.count_undecided(counts, since)
 
 
@@ -110,7 +110,7 @@ def _without_secrets(result: Any) -> Any:
 
 
 class RemoteCorrespondents(ApiPart):
-    """`Greylist.correspondents` in another process, which reads the log."""
+    """Proxy for `Greylist.correspondents` in another process. Logs are read by the calling process."""
 
     add, aadd = CALLS.call(
         "greylist.correspondents.add", CorrespondentsSignatures.add, prepare=if_node_answers, right="change"
@@ -118,12 +118,12 @@ class RemoteCorrespondents(ApiPart):
 
     @draws_one_id
     def load(self, postfix_log: BufferedIOBase) -> int:
-        """Read a log of Postfix in this process, and `add` its outgoing mail, as `Correspondents.load` does."""
+        """Read a Postfix log in this process and `add` its outgoing mail, as `Correspondents.load` does."""
         return sum(map(self.add, read_outgoing(postfix_log)))
 
 
 class RemoteGreylist(ApiPart):
-    """`Node.greylist` in another process, except checks, which only workers make."""
+    """Proxy for `Node.greylist` in another process. It does not include checks, which only workers can make."""
 
     explain, aexplain = CALLS.call(
         "greylist.explain", GreylistSignatures.explain, returns=Returns[ExplanationDict], right="change"
@@ -163,7 +163,7 @@ class RemoteGreylist(ApiPart):
 
     @property
     def lists(self) -> RemoteLists:
-        """The lists, which name the mail that is never or always greylisted. See `GreylistLists`."""
+        """The lists, which specify the mail that is never or always greylisted. See `GreylistLists`."""
         from raftcluster.mail.greylist.lists import remote as remote_lists
 
         self._client.know(remote_lists.CALLS)
@@ -179,5 +179,5 @@ class RemoteGreylist(ApiPart):
 
     @property
     def correspondents(self) -> RemoteCorrespondents:
-        """The addresses that local users write to, whose answers need not wait. See `Correspondents`."""
+        """The addresses that local users write to, whose replies skip the wait. See `Correspondents`."""
         return RemoteCorrespondents(self._client)

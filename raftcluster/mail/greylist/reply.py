@@ -1,4 +1,4 @@
-"""The reply to a deferred client, from the setting `text`."""
+"""Formatting of the reply to a deferred client, from the setting `text`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _DOMAIN: Final = re.compile(rb"@([a-z0-9._-]{1,253}?)\.?\Z")
 def to_reply(text: str, seconds: int, recipient: str | bytes) -> str:
     """Return `text` with its placeholders filled in.
 
-    The client has written the recipient, so `%r` becomes a domain name in ASCII or nothing.
+    The recipient is untrusted input from the client, so `%r` expands only to an ASCII domain name, or else to nothing.
     """
     text = text.replace("%s", str(seconds))
     if "%r" not in text:
@@ -24,6 +24,6 @@ def to_reply(text: str, seconds: int, recipient: str | bytes) -> str:
 
 
 def to_format(text: str) -> str:
-    """Return `text` with exactly one placeholder, because the earliest workers of 0.1 compute `text % seconds`."""
+    """Convert `text` to a format with exactly one placeholder, because early 0.1 workers compute `text % seconds`."""
     before, place, after = text.partition("%s")
     return (place or "%.0s").join(part.replace("%r", "").replace("%", "%%") for part in (before, after))

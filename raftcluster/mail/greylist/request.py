@@ -1,4 +1,4 @@
-"""A mail as a command for the state machine: its triplet, and the aliases by which related triplets are found."""
+"""Builds the state machine command for a mail: its triplet, and the aliases that lead to related triplets."""
 
 from __future__ import annotations
 
@@ -29,49 +29,49 @@ from raftcluster.mail.greylist.machine.rules import (
 from raftcluster.mail.greylist.machine.settings import SettingsRevision, Waits
 
 SPF_POOL: Final = b"spf:"
-"""A pool from SPF has this prefix in an alias, which keeps it apart from a pool that comes from a host name."""
+"""Prefix of an SPF pool in an alias, which distinguishes it from a pool derived from a host name."""
 
 
 class Findings(NamedTuple):
-    """What this node has found out about a mail, beyond what the mail itself says. The extension reads it by index."""
+    """What this node has learned about a mail beyond its envelope. The C extension reads the fields by index."""
 
     pool: str = ""
-    """This is the domain whose SPF record has the client. All hosts of that domain may retry the mail."""
+    """The domain whose SPF record lists the client. Any host of that domain may retry the mail."""
     must_wait: bool = False
-    """True if the triplet has to wait even if its client is allowed, or its sender known."""
+    """Whether the triplet has to wait even if its client is auto-allowed or its sender is known."""
     request_id: bytes | None = None
-    """A mail that goes round again may have this request id in place of the one that follows from the mail."""
+    """The request id for a resubmitted check, if any. It replaces the id derived from the mail."""
     is_repetition: bool = False
-    """True if the mail has had a verdict, and is checked a second time because DNS has answered."""
+    """Whether the mail already had a verdict, and is being rechecked because DNS has answered."""
     is_vouched: bool = False
-    """True if SPF exempts the mail of a repetition, so that its triplet passes."""
+    """Whether SPF exempts the rechecked mail, so that its triplet passes."""
     is_authentic: bool = False
-    """True if SPF has passed for a repetition, so that it may be a correspondent's whatever the client's name."""
+    """Whether the rechecked mail passed SPF, so that it can match a correspondent regardless of the client's name."""
     is_spf_open: bool = False
-    """True if DNS has to be asked in case the mail is deferred."""
+    """Whether DNS must be queried if the mail is deferred."""
 
 
 NO_FINDINGS: Final = Findings()
 
 
 class CheckRequest:
-    """A check with all its parts. Raises `Rejected` without a recipient, or for a client that is no IP address.
+    """A check, ready to be submitted. Raises `Rejected` if the recipient is empty or the client is not an IP address.
 
-    With an SMTP instance the request id is derived from node, instance and recipient, so that a mail which is asked
-    about twice is the same operation. Each further round of the mail has a `next_request_id`. So the second question
-    takes the same steps to the same verdict.
+    If the mail has an SMTP instance, the request id is derived from the node, the instance and the recipient, so that
+    checking the same mail twice is the same operation. Each resubmission of the mail uses `next_request_id`. A
+    duplicate check therefore takes the same steps and reaches the same verdict.
     """
 
     command: bytes
-    """The packed check, as `GreylistMachine.apply` takes it."""
+    """The packed check, as passed to `GreylistMachine.apply`."""
     hinted: bool
-    """True if the node believes that the client is allowed, so that the command has the flag `CLIENT`."""
+    """Whether the node believes that the client is auto-allowed. If so, the command has the `CLIENT` flag."""
     aliases: bytes
-    """The packed aliases of the mail. There are none until their feature is enabled."""
+    """The mail's packed aliases. Empty until the alias feature is enabled."""
     triplet: bytes
     """The packed triplet as a record stores it. It is empty under the setting `privacy`."""
     is_access_line = False
-    """True if the client must wait longer, so that the command has the flag `ACCESS_LINE`."""
+    """Whether the client must wait for `access_line_delay`. If so, the command has the `ACCESS_LINE` flag."""
 
     def __init__(
         self,
@@ -82,9 +82,10 @@ class CheckRequest:
         allow: Callable[[bytes], bool] | None = None,
         findings: Findings = NO_FINDINGS,
     ) -> None:
-        """Make the command for a mail under the settings `current`.
+        """Build the command for a mail under the settings `current`.
 
-        `node` is the label of `node_id` in records. `allow` tells whether a client network is believed to be allowed.
+        `node` is the label of `node_id` in records. `allow` reports whether a client network is believed to be
+        auto-allowed.
         """
         self._node = node
         self._allow = None if findings.must_wait else allow
@@ -95,15 +96,15 @@ class CheckRequest:
         self._simple = simple_sender(mail.sender)
         self.sender = self._simple or normal_sender(mail.sender)
         given = mail.recipient
-        self._forms = recipient_forms(given if isinstance(given, str) else b"" + given)  # A bytearray has no hash.
+        self._forms = recipient_forms(given if isinstance(given, str) else b"" + given)  # A bytearray is unhashable.
         self.recipient = self._forms.normal
         first_id = None
         if mail.instance:
             first_id = _derive_id(node_id.encode(), mail.instance.encode("utf-8", "surrogatepass"), self.recipient)
         self.request_id = findings.request_id or first_id
-        """The cluster remembers its result by this."""
+        """Idempotency key under which the cluster remembers the result."""
         self.name = None if first_id is None else (first_id, findings.is_repetition)
-        """A node that decides alone remembers its outcome by this, which stays the same under newer settings."""
+        """Key under which a node caches the outcome of a local decision. It does not change with the settings."""
         self._pack(self._allow)
 
     def _pack(self, allow: Callable[[bytes], bool] | None) -> None:
@@ -134,32 +135,32 @@ class CheckRequest:
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
 
     def prefer_allowed(self, allow: Callable[[bytes], bool]) -> None:
-        """Make the command again, and also count as allowed each network for which `allow` returns True."""
+        """Rebuild the command, additionally treating each network for which `allow` returns True as allowed."""
         if (known := self._allow) is not None:
             self._pack(lambda network: known(network) or allow(network))
 
     def _networks(self) -> list[bytes]:
-        """Return the client's networks under the present and the former widths."""
+        """Return the client's networks under the current and the former prefix lengths."""
         settings = self.current.settings
         widths = ((settings.network4, settings.network6), *self.current.former_widths)
         return list(dict.fromkeys(network_of(self.client, *each) for each in widths))
 
     @property
     def waits(self) -> Waits:
-        """The times that decide about this client."""
+        """The delay, window and life that apply to this client."""
         return self.current.access_line_waits if self.is_access_line else self.current.waits
 
     @property
     def pool(self) -> str:
-        """The domain whose hosts count as one client; empty if only the network does."""
+        """The domain whose hosts count as one client, or empty if the client is identified only by its network."""
         is_used = self.current.has_aliases and self.current.settings.pools
         return pool_of(self.mail.client_name, self.client) if is_used else ""
 
     def _aliases(self) -> bytes:
         """Return the packed aliases of the mail.
 
-        They are hashed with their kind and with line feeds, which no address has, so that no alias is the key of a
-        triplet by accident.
+        The hashed data includes the alias kind and line feeds, which no address contains, so that an alias cannot
+        accidentally equal a triplet's key.
         """
         mail = self.mail
         findings = self.findings
@@ -201,12 +202,12 @@ class CheckRequest:
 
     @property
     def may_be_allowed(self) -> bool:
-        """True if the client may pass because it is allowed."""
+        """Whether the mail is eligible to pass through client auto-allow."""
         return self._allow is not None
 
 
 def next_request_id(request_id: bytes | None, current: SettingsRevision) -> bytes | None:
-    """Return the request id of a mail's next round, which is made under the settings `current`."""
+    """Return the request id for resubmitting a check under the settings `current`."""
     return None if request_id is None else _derive_id(request_id, current.revision.to_bytes(8, "big"))
 
 

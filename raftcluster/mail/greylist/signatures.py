@@ -1,7 +1,7 @@
-"""The signatures of those methods of the greylist that other processes call.
+"""Signatures of the greylist methods that other processes call.
 
-A worker takes them from here, because importing the methods themselves would load all that a node needs to decide about
-mail. A test compares them with the node's.
+A worker imports these instead of the real methods, which would load everything that a node needs to decide about mail.
+A test compares them with the node's methods.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from raftcluster.internal.request_ids import draws_one_id
 from raftcluster.mail.greylist.machine.settings import Settings
 
 Outgoing = Sequence[tuple[str | bytes, str | bytes]]
-"""Envelope sender and recipient of mails that local users have sent."""
+"""The envelope sender and recipient of each mail that local users sent."""
 
 
 class GreylistSignatures(Protocol):
-    """The methods of `Greylist`."""
+    """The remotely callable methods of `Greylist`."""
 
     def explain(
         self,
@@ -31,13 +31,13 @@ class GreylistSignatures(Protocol):
         client_name: str | None = None,
         consistency: Consistency = "local",
     ) -> dict[str, Value]:
-        """Tell which verdict a check of this mail would get now, and why. Nothing is changed.
+        """Report the verdict that a check of this mail would get now, and why. Nothing is changed.
 
         See `Greylist.explain`.
         """
 
     def stats(self, *, consistency: Consistency = "local") -> dict[str, Value]:
-        """Return the counts of the cluster since its creation, and those of this node since its start.
+        """Return the cluster's counters since its creation, and this node's counters since it started.
 
         See `Greylist.stats`.
         """
@@ -49,13 +49,13 @@ class GreylistSignatures(Protocol):
         """
 
     def settings_revision(self, *, consistency: Consistency = "local") -> int:
-        """Return the revision of the settings, which is the number of their changes so far.
+        """Return the revision of the settings, which is the number of times they have been changed.
 
         See `Greylist.settings_revision`.
         """
 
     def settings_history(self, limit: int = limits.SCAN_ROWS) -> list[dict[str, Value]]:
-        """Return the latest changes of the settings that this node has applied, newest first.
+        """Return the most recent settings changes that this node has applied, newest first.
 
         See `Greylist.settings_history`.
         """
@@ -90,7 +90,7 @@ class GreylistSignatures(Protocol):
 
 
 class CorrespondentsSignatures(Protocol):
-    """The methods of `Correspondents`."""
+    """The remotely callable methods of `Correspondents`."""
 
     @draws_one_id
     def add(self, mails: Outgoing) -> int:

@@ -11,7 +11,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.reply import to_reply
 
 CANNOT_DECIDE: Final = (Unavailable, OutcomeUnknown, StorageRefusal, Removed, Excluded)
-"""A check that meets one of these errors gets a degraded verdict."""
+"""Errors that cause a check to get a degraded verdict."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,25 +19,25 @@ class Verdict:
     """The greylist's answer to one check: whether the mail passes, and why."""
 
     action: Action
-    """With `pass` the caller accepts the mail. With `defer` it tells the client to try again later."""
+    """`pass` if the caller should accept the mail, or `defer` if it should tell the client to try again later."""
     reason: str
     """The reason for the action, as one word.
 
     A triplet is deferred as `new`, or as `early` if it was retried too soon. It passes as `waited` the first time, and
-    as `known` afterwards. Mail also passes if its network is allowed (`client`), if other mail of the sender has passed
-    (`sender`), if the recipient has written to the sender (`correspondent`), or if the previous greylister knew it
-    (`inherited`). Exempt mail has one of the reasons `authenticated`, `opted-out`, `not-opted-in`, `allowed`, `role`,
-    `provider`, `member`, `unsuspicious` and `spf`. If neither the cluster nor the node's own table has decided, the
-    reason is the code of the error that prevented it.
+    as `known` afterward. Mail also passes if its network is allowed (`client`), if other mail from the sender has
+    passed (`sender`), if the recipient has written to the sender (`correspondent`), or if the previous greylister knew
+    it (`inherited`). Exempt mail has one of the reasons `authenticated`, `opted-out`, `not-opted-in`, `allowed`,
+    `role`, `provider`, `member`, `unsuspicious` and `spf`. If neither the cluster nor the node's own table could
+    decide, the reason is the code of the error that prevented a decision.
     """
     seconds_left: int = 0
-    """The rest of the wait in seconds, rounded up. It is 0 when the mail passes, except by `training`."""
+    """The remaining wait in seconds, rounded up. It is 0 if the mail passes, unless only because of `training`."""
     delayed_seconds: int = 0
-    """The seconds since the first attempt, if the triplet passes for the first time. Otherwise it is 0."""
+    """The seconds since the first attempt if the triplet is passing for the first time, and 0 otherwise."""
     header: str | None = None
-    """A header line that the caller prepends to the message, or None.
+    """A header line that the caller should prepend to the message, or None.
 
-    It comes with the first pass of a triplet, and only for one recipient of an SMTP transaction.
+    It is set on the first pass of a triplet, and only for one recipient of an SMTP transaction.
     """
     degraded: bool = False
     """True if the cluster did not decide, so that the setting `on_unavailable` was applied."""
@@ -46,12 +46,12 @@ class Verdict:
     training: bool = False
     """True if the mail passes only because of the setting `training`.
 
-    `reason` and `seconds_left` are then those of the deferral that it would have got.
+    `reason` and `seconds_left` then describe the deferral that the mail would otherwise have received.
     """
 
 
 def undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:
-    """Return the verdict when neither the cluster nor the node has decided. `delay` and `text` are the settings."""
+    """Return the verdict for a mail that neither the cluster nor the node decided. `delay` and `text` are settings."""
     if action == PASS:
         return Verdict(action=PASS, reason=reason, degraded=True)
     seconds = math.ceil(delay)

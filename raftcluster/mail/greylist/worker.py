@@ -1,9 +1,9 @@
-"""The greylist in a worker, which adds checks to the calls of `remote`.
+"""The greylist in a worker process: the calls of `remote`, plus checks.
 
-A check always returns a verdict, as `Greylist.check` does. If the node does not decide it, the reason is logged, and
-the value of the setting `on_unavailable` that the program has last known decides. If the program has never reached its
-node, the worker's argument of that name does. A check with an `instance` counts once, however often it is repeated.
-The node counts such verdicts as soon as it answers again.
+Like `Greylist.check`, a check always returns a verdict. If the node does not decide it, the reason is logged, and the
+last known value of the setting `on_unavailable` applies. If the application has never reached its node, the worker's
+argument of that name applies instead. The node counts such verdicts as soon as it is reachable again. A check with an
+`instance` counts only once, however often it is retried.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
 
 _UNSENT: Final = (Unavailable, FrameError)
-"""A check is not sent if too many calls are pending, or if it is larger than a frame."""
+"""Errors that prevent a check from being sent: too many calls are pending, or the check is larger than a frame."""
 _DEFAULTS: Final = Settings()
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 
 
 class WorkerGreylist(RemoteGreylist):
-    """The greylist in a worker process, `worker.greylist`. It sends the calls of `Greylist` to the worker's node.
+    """The greylist in a worker process, `worker.greylist`. It forwards the calls of `Greylist` to the worker's node.
 
-    Every method may be called from any thread. A callback must not call one that waits. Times are in seconds.
+    All methods may be called from any thread, but a callback must not call a blocking one. Times are in seconds.
     """
 
     def __init__(self, worker: StreamClient, on_unavailable: Action = PASS) -> None:
@@ -59,8 +59,8 @@ class WorkerGreylist(RemoteGreylist):
         if on_unavailable not in (PASS, DEFER):
             raise invalid("on_unavailable", on_unavailable, 'give "pass" or "defer"')
         self._on_unavailable: Action = on_unavailable
+        # The last answer and its verdict, cached because simultaneous first attempts get identical answers.
         self._last: tuple[Value, Verdict | None] = ([], None)
-        """The last answer and its verdict are kept for reuse, because first attempts at one time get equal answers."""
 
     def check(
         self,
@@ -75,18 +75,18 @@ class WorkerGreylist(RemoteGreylist):
         helo: str = "",
         deadline: float = limits.CALL_SECONDS,
     ) -> Verdict:
-        """Have the node decide whether one message to one recipient passes or is deferred.
+        """Ask the node whether one message to one recipient passes or is deferred.
 
-        The arguments are those of `Greylist.check`.
+        The arguments are the same as for `Greylist.check`.
 
         Returns:
             The verdict. If the node is down or does not answer in time, or too many calls are pending, the verdict is
             `degraded`. It then follows the last known value of the setting `on_unavailable`. With `local` the mail
-            passes. If the program has never reached its node, the worker's argument `on_unavailable` decides.
+            passes. If the application has never reached its node, the worker's argument `on_unavailable` decides.
 
         Raises:
-            Rejected: The client is no IP address, the recipient is empty, an argument has the wrong type, or the caller
-                is a callback on the connection's thread.
+            Rejected: The client is not an IP address, the recipient is empty, an argument has the wrong type, or the
+                caller is a callback on the connection's thread.
             Unavailable: The worker is closed.
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
@@ -110,7 +110,7 @@ class WorkerGreylist(RemoteGreylist):
         helo: str = "",
         deadline: float = limits.CALL_SECONDS,
     ) -> Verdict:
-        """Do the same as `check`, from asyncio. Up to `limits.WORKER_PENDING` calls may be pending at once."""
+        """Async version of `check`. Up to `limits.WORKER_PENDING` calls may be pending concurrently."""
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
         try:
@@ -135,10 +135,10 @@ class WorkerGreylist(RemoteGreylist):
     ) -> None:
         """Start a `check`, and return without waiting for its verdict.
 
-        The arguments that are not described here are those of `Greylist.check`.
+        The arguments not described here are the same as for `Greylist.check`.
 
         Args:
-            callback: It is called once, as `callback(verdict, None)`, or as `callback(None, error)` where `check` would
+            callback: Called once, as `callback(verdict, None)`, or as `callback(None, error)` where `check` would
                 raise. It runs on the connection's thread, and must not block.
 
         Raises:
@@ -150,18 +150,18 @@ class WorkerGreylist(RemoteGreylist):
         connection.send(self._outgoing(fields, deadline), partial(self._call_back, callback, connection, fields))
 
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
-        """Do a `check` for each of several mails.
+        """Run `check` for several mails.
 
         Args:
-            mails: The mails to check. Each counts as one of the `limits.WORKER_PENDING` calls that may be pending.
-            deadline: The longest wait for the verdicts.
+            mails: The mails to check. Each counts toward the limit of `limits.WORKER_PENDING` pending calls.
+            deadline: The maximum time to wait for the verdicts.
 
         Returns:
             The verdicts, in the order of the mails.
 
         Raises:
-            Rejected: A mail is invalid, there are more mails than may ever be pending, or the caller is a callback on
-                the connection's thread. No mail was checked.
+            Rejected: A mail is invalid, the number of mails exceeds the limit on pending calls, or the caller is a
+                callback on the connection's thread. No mail was checked.
             Unavailable: The worker is closed.
         """
         connection = self._client.connection()
@@ -173,7 +173,7 @@ class WorkerGreylist(RemoteGreylist):
         ]
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
-        """Do the same as `check_many`, from asyncio."""
+        """Async version of `check_many`."""
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 
@@ -191,19 +191,19 @@ class WorkerGreylist(RemoteGreylist):
         return sheet.verdicts()
 
     def submit_many(self, callback: OnAnswers, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> None:
-        """Start a check of each of several mails, and return without waiting for the verdicts.
+        """Start checks for several mails, and return without waiting for the verdicts.
 
         Args:
-            callback: It is called as `callback(places, answers)` until each mail has had exactly one answer. `places`
-                are indexes into `mails`. Each answer is a verdict, or the error that `check` would raise. The callback
-                runs on the connection's thread, or on the caller's before this returns, and must not block.
-            mails: The mails to check. Each counts as one of the `limits.WORKER_PENDING` calls that may be pending.
-            deadline: The longest wait for the verdicts.
+            callback: Called as `callback(places, answers)` until each mail has had exactly one answer. `places` are
+                indexes into `mails`. Each answer is a verdict, or the error that `check` would raise. The callback runs
+                on the connection's thread, or on the caller's before this method returns, and must not block.
+            mails: The mails to check. Each counts toward the limit of `limits.WORKER_PENDING` pending calls.
+            deadline: The maximum time to wait for the verdicts.
 
         Raises:
-            Rejected: `mails` is no collection of mails or has more than may ever be pending, or `deadline` is no number
-                of seconds.
-            Unavailable: The worker is closed, or the mails do not fit beside its pending calls.
+            Rejected: `mails` is not a collection of mails or exceeds the limit on pending calls by itself, or
+                `deadline` is not a number of seconds.
+            Unavailable: The worker is closed, or the mails and its pending calls together exceed the limit.
         """
         mails = to_mails(mails)
         _check_limits(mails, deadline)
@@ -226,7 +226,7 @@ class WorkerGreylist(RemoteGreylist):
         A malformed check raises `Rejected` here, because the node would close the connection that all calls share.
         """
         try:
-            deadline = max(float(deadline), 0.001)  # A caller's remaining time may be over.
+            deadline = max(float(deadline), 0.001)  # The caller may have no time left.
         except (TypeError, ValueError):
             raise invalid("deadline", deadline, "give seconds") from None
         fields.append(deadline)
@@ -234,7 +234,7 @@ class WorkerGreylist(RemoteGreylist):
             check_deadline(deadline)
             mail = _to_mail(fields)
             check_types(mail)
-            fields = [*_to_fields(mail._replace(helo=cut(mail.helo))), deadline]  # It may be bytes.
+            fields = [*_to_fields(mail._replace(helo=cut(mail.helo))), deadline]  # HELO may be bytes.
         return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline))
 
     def _call_back(
@@ -259,8 +259,8 @@ class WorkerGreylist(RemoteGreylist):
         return self._without_node(connection, _to_mail(fields), value)
 
     def _without_node(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
-        """Return the verdict for a check that the node has not decided, unless the node would have refused it."""
-        if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no mail.
+        """Return the fallback verdict for a check that the node did not decide. Raise if the node would refuse it."""
+        if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no greylist.
             raise error
         check_valid(mail)
         return self._undecided(connection, mail, error)

@@ -1,7 +1,7 @@
-"""Facts about a client from DNS: SPF and block lists. Begin with `checks`, then read `service`.
+"""DNS lookups about a client: SPF and blocklists. Start with `checks`, then read `service`.
 
-`checks` words the questions about a mail, `service` looks them up, and `rules` says what the answers mean.
+`checks` builds the questions about a mail, `service` looks them up, and `rules` interprets the answers.
 
-Look-ups happen on the node that was asked, never in `apply`. `spf` and `spf_compiler` are imported at the first one,
-because their library takes long to load.
+Lookups happen on the node that received the check, never in `apply`. `spf` and `spf_compiler` are imported on the first
+lookup, because their library is slow to load.
 """

@@ -1,4 +1,4 @@
-"""Interprets the answers of DNS block lists (RFC 5782)."""
+"""Interprets the answers of DNS blocklists (RFC 5782)."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from raftcluster.mail.greylist.dns.facts import ClientAddress
 
 ALWAYS_LISTED: Final = "2.0.0.127"
 NEVER_LISTED: Final = "1.0.0.127"
-"""The two test entries of every list, as they stand before its zone."""
+"""The two standard test entries of a blocklist, reversed as they appear in front of its zone."""
 
 _REFUSAL: Final = re.compile(r"127\.255\.255\.[0-9]+|127\.0\.0\.(?:1|255)")
 _KEY: Final = re.compile(r"(?<![\w-])(?=[a-z]*[0-9])[a-z0-9]{20,}(?=\.)|(?<![\w-])[a-z]{26}(?=\.)", re.IGNORECASE)
 
 
 def entry_of(client: ClientAddress) -> str:
-    """Return the reversed address under which block lists have a client, such as `7.2.0.192`."""
+    """Return the reversed address under which blocklists list a client, such as `7.2.0.192`."""
     return client.reverse_pointer.rsplit(".", 2)[0]
 
 
@@ -27,10 +27,10 @@ def is_listing(addresses: Iterable[str]) -> bool:
 
 
 def refusal(addresses: Iterable[str]) -> str:
-    """Return the code with which a list refuses the question, or an empty text."""
+    """Return the address with which a blocklist signals that it refuses the query, or an empty string."""
     return next(filter(_REFUSAL.fullmatch, addresses), "")
 
 
 def without_keys(zones: str) -> str:
-    """Replace each label of these zones that looks like an access key by `***`."""
+    """Replace each label in `zones` that looks like an access key with `***`."""
     return _KEY.sub("***", zones)

@@ -1,4 +1,4 @@
-"""A cache of bounded memory whose entries expire."""
+"""A size-bounded cache whose entries expire."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ class Cache(Generic[K, V]):
         self._free = most_bytes
 
     def get(self, key: K) -> V | None:
-        """Return the value, unless it has expired."""
+        """Return the value for `key`, or None if it is missing or has expired."""
         entry = self._entries.get(key)
         return entry[1] if entry is not None and time.monotonic() < entry[0] else None
 
     def put(self, key: K, value: V, expires: float, size: int) -> None:
-        """Keep a value of about `size` bytes until a moment of `time.monotonic()`, at the cost of the oldest ones."""
+        """Store a value of about `size` bytes until `expires` (`time.monotonic()`), evicting old entries as needed."""
         if (old := self._entries.pop(key, None)) is not None:
             self._free += old[2]
         self._entries[key] = (expires, value, size)
@@ -32,5 +32,5 @@ class Cache(Generic[K, V]):
             self._free += self._entries.popitem(last=False)[1][2]
 
     def touch(self, key: K) -> None:
-        """Make an entry the newest."""
+        """Mark an entry as the most recently used."""
         self._entries.move_to_end(key)

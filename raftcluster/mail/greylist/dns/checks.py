@@ -1,4 +1,4 @@
-"""What a check asks DNS about a mail, and what the node can tell it without asking."""
+"""The DNS questions that a check asks about a mail, and the answers that the node knows without a lookup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftcluster.mail.greylist.request import NO_FINDINGS, Findings
 from raftcluster.mail.text import cut
 
 SPF_REPEATED: Final = 10_000
-"""At least this many SMTP transactions are remembered as checked twice. A transaction lasts only seconds."""
+"""Minimum number of SMTP transactions that are remembered as rechecked. A transaction lasts only seconds."""
 
 _CLIENTS_KEPT: Final = 16_384
 _POOLS_KEPT: Final = 4_096
@@ -27,21 +27,18 @@ _SPF_OPEN: Final = Findings(is_spf_open=True)
 
 
 class DnsChecks:
-    """Words the questions of checks to DNS. Any thread may call it."""
+    """Builds the DNS questions for checks. Thread-safe."""
 
     def __init__(self, lookups: Lookups) -> None:
         self.lookups = lookups
+        # The most recently used settings, and a memoized `_findings_after_pass` for them.
         self._after_pass: tuple[SettingsRevision, Callable[[str, str | None, SpfResult], Findings]] | None = None
-        """These are the settings that were used last, and a cached `_findings_after_pass` for them."""
+        # Hashes of the SMTP instances that needed a second command, in two generations, newer first. If such an
+        # instance is checked again, its first request id still maps to the deferral, so it has to take the same steps.
         self._repeated = (set[int](), set[int]())
-        """Hashes of the SMTP instances that took a second command, in two sets of which the first is the newer.
-
-        If such an instance is checked again, its first request id still stands for the deferral, so it has to take the
-        same steps.
-        """
 
     def findings(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[Findings]:
-        """Return for each valid mail its SPF pool, or that SPF is open, by the compiled records. This never waits."""
+        """Return each valid mail's findings from the compiled SPF records: its pool, or `is_spf_open`. Never blocks."""
         if current.settings.spf == "off":
             return [NO_FINDINGS] * len(mails)
         cached = self._after_pass
@@ -62,13 +59,13 @@ class DnsChecks:
                         instance = hash(mail.instance)
                         is_open = mail.spf_pass or instance in newer or instance in older
                         findings = _SPF_OPEN if is_open else cached[1](mail.client, mail.client_name, spf)
-            except (OSError, ValueError, TypeError, AttributeError):  # The client has a zone, or a field an odd type.
+            except (OSError, ValueError, TypeError, AttributeError):  # The client has a zone, or a field is mistyped.
                 findings = _SPF_OPEN
             found.append(findings)
         return found
 
     def note_repetition(self, mail: Mail) -> None:
-        """Remember that a deferred mail gets a second command."""
+        """Record that a deferred mail is being rechecked with a second command."""
         if mail.instance:
             newer = self._repeated[0]
             newer.add(hash(mail.instance))
@@ -80,7 +77,7 @@ class DnsChecks:
         return None if mail.spf_pass else self._question(settings, mail, spf=True, dnsbl=False)
 
     def question_about_client(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the question whose answer may show that a block list has the client, if there is one."""
+        """Return the question whose answer may show that the client is on a blocklist, if there is one."""
         return self._question(settings, mail, spf=False, dnsbl=True) if settings.dnsbl else None
 
     def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
@@ -88,15 +85,15 @@ class DnsChecks:
         return self._question(settings, mail, spf=True, dnsbl=True)
 
     def facts(self, question: DnsQuestion) -> DnsFacts:
-        """Wait for the answers as long as a check does."""
+        """Look up a question and return the facts, waiting at most as long as a check would."""
         answers: SimpleQueue[DnsFacts] = SimpleQueue()
         self.lookups.ask(question, limits.DNS_WAIT_SECONDS, answers.put)
         return answers.get()
 
     def _question(self, settings: Settings, mail: Mail, *, spf: bool, dnsbl: bool) -> DnsQuestion | None:
-        """Return the question for the wanted look-ups, or None if it cannot be asked.
+        """Return the question for the requested lookups, or None if it cannot be asked.
 
-        If both are wanted, the block lists are asked only if SPF can be looked up.
+        If both are requested, the blocklists are queried only if SPF can be looked up.
         """
         nameservers = self.lookups.nameservers
         local, domain = spf_sender(mail) if spf and settings.spf != "off" else ("", "")
@@ -112,7 +109,7 @@ def _findings_after_pass(
 ) -> Findings:
     """Return the findings about a client that passes SPF.
 
-    They leave SPF open wherever the review of a deferral could do more than give the mail its pool.
+    `is_spf_open` is set whenever reviewing a deferral could do more than assign the mail to its pool.
     """
     settings = current.settings
     mail = Mail(client, name, "", "", None)

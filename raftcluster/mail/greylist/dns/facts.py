@@ -1,4 +1,4 @@
-"""The questions and results of DNS look-ups."""
+"""Types for the questions and results of DNS lookups."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ ClientAddress = IPv4Address | IPv6Address
 
 
 class DnsQuestion(NamedTuple):
-    """The look-ups for one check."""
+    """The DNS lookups to perform for one check."""
 
     client: ClientAddress
     sender: str
-    """The address whose domain's SPF record is evaluated; empty for none."""
+    """The address whose domain's SPF record is evaluated, or empty to skip SPF."""
     helo: str
     zones: Sequence[str]
-    """The zones of the block lists to ask."""
+    """The zones of the blocklists to query."""
 
 
 class SpfResult(NamedTuple):
-    """The statement of a sender's domain about a client."""
+    """The result of evaluating a sender domain's SPF record for a client."""
 
     result: str = ""
-    """The result of RFC 7208: pass, fail, softfail, neutral, none, permerror or temperror.
+    """The result as defined by RFC 7208: pass, fail, softfail, neutral, none, permerror or temperror.
 
-    It is empty if SPF was not looked up.
+    Empty if SPF was not looked up.
     """
     named_as: Literal["", "host", "range"] = ""
     """Whether the record lists a passing client as a single host or within a range.
@@ -40,14 +40,14 @@ class SpfResult(NamedTuple):
 
 
 class CompiledSpf(NamedTuple):
-    """A domain's results for the clients of one IP version."""
+    """A domain's precomputed SPF results for all clients of one IP version."""
 
     starts: list[bytes]
     """The packed addresses at which the ranges begin, in order. Each range ends where the next begins."""
     results: list[SpfResult | None]
     """The result for each range, or None where the compiled terms do not decide."""
     is_complete: bool
-    """False if further answers would let more terms be compiled."""
+    """False if further DNS answers would allow more terms to be compiled."""
 
     def result(self, client: bytes) -> SpfResult | None:
         """Return the result for a packed address."""

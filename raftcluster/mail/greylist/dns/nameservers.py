@@ -1,4 +1,4 @@
-"""Finds the name servers of a node, and decides which questions are not worth sending to the system's resolver."""
+"""Finds a node's name servers, and decides which queries are not worth sending to the system's resolver."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ _RESERVED: Final = re.compile(
 
 
 class Nameservers(NamedTuple):
-    """The servers that a node asks."""
+    """The name servers that a node queries."""
 
     addresses: tuple[Server, ...]
-    """The servers that the operator has chosen. If there are none, those of /etc/resolv.conf are asked."""
+    """The servers that the operator has chosen. If empty, those in /etc/resolv.conf are used."""
 
     @classmethod
     def of(cls, given: str | Sequence[str] | None) -> Nameservers | None:
@@ -52,7 +52,7 @@ class Nameservers(NamedTuple):
         return cls(() if keyword == "system" else tuple(_address(word, subject) for word in words))
 
     def servers(self) -> tuple[Server, ...]:
-        """Return the addresses, or those that /etc/resolv.conf has now."""
+        """Return the configured addresses, or else those currently in /etc/resolv.conf."""
         if self.addresses:
             return self.addresses
         try:
@@ -77,9 +77,9 @@ def client_address(client: str) -> ClientAddress:
 
 
 def packed_address(client: str) -> bytes:
-    """Return the same as `client_address(client).packed`, at less cost.
+    """Faster equivalent of `client_address(client).packed`.
 
-    Raises `OSError` or `ValueError` for a text that is no IP address, and for an address with a zone.
+    Raises `OSError` or `ValueError` for a string that is not an IP address, and for an address with a zone.
     """
     return inet_pton(AF_INET6, client).removeprefix(_MAPPED) if ":" in client else inet_pton(AF_INET, client)
 

@@ -1,7 +1,7 @@
-"""Tests of the name servers and block lists, and the alarms that follow from them.
+"""Health probes for name servers and blocklists, and the resulting alarms.
 
-A look-up that fails may be the fault of a sender's domain. So it only starts a probe, a question that no sender can
-influence, and only probes tell that the name servers do not work.
+A failed lookup may be the fault of a sender's domain, so it only triggers a probe: a query that no sender can
+influence. Only probes can establish that the name servers are not working.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from raftcluster.mail.greylist.dns.resolver import CachingResolver, exchange
 from raftcluster.mail.greylist.dns.wire import to_question
 
 DNS_PROBES: Final = 3
-"""A name server or block list counts as broken when this many probes in a row have failed."""
+"""Number of consecutive failed probes after which a name server or blocklist counts as broken."""
 DNS_PROBE_SECONDS: Final = 5.0
-"""At least this much time passes between two tests of the name servers."""
+"""Minimum interval between tests of the name servers."""
 
 
 log = logging.getLogger("raftcluster.greylist")
@@ -31,7 +31,7 @@ _REFUSED: Final = "refuses this node's questions with {} (ask through a resolver
 
 
 class Probes:
-    """Tests the name servers and block lists. It runs on the resolver's loop, but any thread may call `troubles`."""
+    """Tests name servers and blocklists. Runs on the resolver's loop, but any thread may call `troubles`."""
 
     def __init__(self, nameservers: Nameservers) -> None:
         self.resolver = CachingResolver(nameservers, self.test_servers)
@@ -39,13 +39,13 @@ class Probes:
         """The reason why no name server works; empty while one does."""
         self._is_in_doubt = False
         self._testing: asyncio.Task[None] | None = None
+        # The problem that each zone's last test found, or an empty string.
         self._zones: dict[str, str] = {}
-        """Maps each zone to the problem that its last test has found, or to an empty text."""
+        # For each zone, when its last refusal expires, and the message for that refusal.
         self._refusals: dict[str, tuple[float, str]] = {}
-        """Maps each zone to the time until which its last refusal counts, and to the text of that problem."""
 
     def troubles(self, zones: Sequence[str]) -> dict[str, str]:
-        """Return the texts of the present alarms about DNS, by their codes."""
+        """Return the messages of the active DNS alarms, by alarm code."""
         if self.silence:
             remedy = "repair this host's resolver, or name a working one with serve --nameserver"
             return {"dns": f"this node greylists without SPF and block lists: {self.silence} ({remedy})"}
@@ -57,7 +57,7 @@ class Probes:
         return refusal if time.monotonic() < end else self._zones.get(zone, "")
 
     def test_servers(self) -> None:
-        """Have the name servers tested soon, and again and again while the first does not work."""
+        """Schedule a test of the name servers, which repeats for as long as the first server is failing."""
         self._is_in_doubt = True
         if self._testing is None or self._testing.done():
             self._testing = asyncio.create_task(self._test_servers())
@@ -80,12 +80,12 @@ class Probes:
         return any(each in self.resolver.failing for each in self.resolver.nameservers.servers()[:1])
 
     def note_answer(self, zone: str, addresses: list[str]) -> None:
-        """Remember a refusal: a list that is over its quota may still answer for its test entries."""
+        """Record an answer if it is a refusal, because a list that is over quota may still answer its test entries."""
         if code := blocklists.refusal(addresses):
             self._refusals[zone] = (time.monotonic() + limits.DNSBL_TEST_SECONDS, _REFUSED.format(code))
 
     async def test_zones(self, zones: Sequence[str]) -> None:
-        """Ask each block list for its test entries."""
+        """Query each blocklist for its test entries."""
         self._zones = dict(zip(zones, await asyncio.gather(*map(self._test_zone, zones)), strict=True))
 
     async def _test_zone(self, zone: str) -> str:
@@ -111,7 +111,7 @@ class Probes:
 
 
 async def _works(server: Server) -> bool:
-    """Return True if the server finds out, within a check's wait, that a name does not exist.
+    """Return True if the server can resolve a nonexistent name within a check's DNS timeout.
 
     The name is random, so that no cache has it, and it cannot be registered.
     """

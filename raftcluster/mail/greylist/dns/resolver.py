@@ -1,8 +1,9 @@
-"""Sends DNS questions to a node's name servers, and caches the answers. All of it runs on one event loop.
+"""A caching stub resolver that queries the node's name servers. Everything runs on one event loop.
 
-The servers are asked in the order in which they were given, as resolv.conf(5) does. Sites rely on that: their own
-resolver comes first, and block lists refuse the public one behind it. A slow or failed answer may be the fault of a
-sender's domain, so it never changes the order. Only a server whose probes fail is asked last, until a probe succeeds.
+The servers are tried in the configured order, as with resolv.conf(5). Sites rely on that: their own resolver comes
+first, and blocklists refuse queries from the public one that follows it. A slow or failed answer may be the fault of a
+sender's domain, so it never changes the order. Only a server whose probes fail moves to the end, until a probe
+succeeds.
 """
 
 from __future__ import annotations
@@ -22,68 +23,71 @@ from raftcluster.mail.greylist.dns.nameservers import Nameservers, Server
 from raftcluster.mail.greylist.dns.wire import DnsAnswer, is_reply, is_truncated, to_answer, to_question
 
 DNS_NEXT_SERVER_SECONDS: Final = 0.2
-"""When a name server has not answered for this long, the next one is asked too, unless a block list is asked."""
+"""How long to wait for a name server before also querying the next one. Does not apply to blocklist queries."""
 DNS_QUERY_SECONDS: Final = 5.0
-"""One question may take this long. A question that has failed is not repeated for the same time."""
+"""Timeout for one query. A failed query is not retried for the same length of time."""
 DNS_CACHE_BYTES: Final = 8_192 * KIB
-"""The cache of answers may be this large, which is some 10,000 answers."""
+"""Maximum size of the answer cache, about 10,000 answers."""
 
 _UDP_WITHOUT_BLOCKING: Final = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
 
 
 Texts = list[str] | None
-"""DNS records as texts. The list is empty if there are none, and None means that no usable answer came."""
+"""DNS records as strings. An empty list means that there are none, and None that no usable answer arrived."""
 
 
 Key = tuple[str, str]
-"""A name in lower case without a final dot, and a kind of record."""
+"""A lowercase name without a trailing dot, and a record type."""
 
 
 _Outcome = tuple[Server | None, DnsAnswer | None]
-"""The server that has answered, if any has, and the answer."""
+"""The server that answered, if any, and its answer."""
 
 
 class CachedAnswer(NamedTuple):
-    """Records, and the moment of `time.monotonic()` at which they expire."""
+    """DNS records and their expiry time, by `time.monotonic()`."""
 
     texts: Texts
     expires: float
 
 
 class CachingResolver:
-    """Keeps answers for their time to live, and sends equal questions that overlap once."""
+    """A resolver that caches answers for their TTL, and coalesces concurrent identical queries."""
 
     def __init__(self, nameservers: Nameservers, on_failure: Callable[[], None] = lambda: None) -> None:
-        """`on_failure` is called when the server asked first has not answered, which may be the name's fault."""
+        """Create a resolver for these name servers.
+
+        `on_failure` is called when the first server tried does not answer, which may be the queried domain's fault.
+        """
         self.nameservers = nameservers
         self._on_failure = on_failure
         self._cache: Cache[Key, CachedAnswer] = Cache(DNS_CACHE_BYTES)
+        # Queries in flight. Each additional caller has a future, which resolves to None if the first caller gives up.
         self._pending: dict[Key, list[asyncio.Future[CachedAnswer | None]]] = {}
-        """These questions are under way. Each further caller has a future, which gets None if the first gives up."""
         self.failing: Collection[Server] = ()
-        """The servers whose last probes have failed. They are asked after the others."""
+        """The servers whose last probes failed. They are tried last."""
 
     async def query(self, name: str, kind: str) -> Texts:
-        """Return the records of the kind A, AAAA, MX, PTR or TXT."""
+        """Return a name's records of one type: A, AAAA, MX, PTR or TXT."""
         key = (name.lower().rstrip("."), kind)
         return (self.cached(key) or await self.fetch(key)).texts
 
     async def query_block_list(self, name: str) -> Texts:
-        """Return the addresses that a block list has under this name."""
+        """Return the addresses that a blocklist publishes under this name."""
         key = (name.lower().rstrip("."), "A")
         return (self.cached(key) or await self.fetch(key, is_block_list=True)).texts
 
     def cached(self, key: Key) -> CachedAnswer | None:
-        """Return the answer, if the cache has it."""
+        """Return the cached answer for `key`, or None."""
         if (answer := self._cache.get(key)) is not None:
             self._cache.touch(key)
         return answer
 
     async def fetch(self, key: Key, *, is_block_list: bool = False) -> CachedAnswer:
-        """Ask the name servers, and fill the cache.
+        """Query the name servers, and cache the answer.
 
-        The first caller asks in its own task, because another task would take several turns of the loop. Later callers
-        wait for its answer. If it is cancelled, the next of them asks again.
+        The first caller runs the query in its own task, because a separate task would cost several loop iterations.
+        Later callers wait for its answer. If the first caller is canceled, the next one repeats the query.
         """
         while key in self._pending:
             shared: asyncio.Future[CachedAnswer | None] = asyncio.get_running_loop().create_future()
@@ -104,18 +108,18 @@ class CachingResolver:
                 if not shared.cancelled():
                     shared.set_result(answer)
         if waiting:
-            await asyncio.sleep(0)  # All callers go on in the same turn, so that their checks share a batch.
+            await asyncio.sleep(0)  # Resume all callers in the same iteration, so their checks share a batch.
         return answer
 
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
-        """Return the first answer of any server, bypassing the cache. If one fails or is slow, the next is asked."""
+        """Return the first answer from any server, bypassing the cache. If one fails or is slow, try the next."""
         return (await self._ask_servers(name, kind, DNS_NEXT_SERVER_SECONDS))[1]
 
     async def ask_block_list(self, name: str) -> DnsAnswer | None:
-        """Return a block list's answer, bypassing the cache. The next server is asked only when one has failed.
+        """Return a blocklist's answer, bypassing the cache. The next server is tried only after one has failed.
 
-        The list may refuse any server but the first, or answer it that no client is listed. So the answer of such a
-        server is kept only briefly.
+        The list may refuse queries from any server but the first, or tell such a server that no client is listed. An
+        answer from a fallback server is therefore cached only briefly.
         """
         server, answer = await self._ask_servers(name, "A", None)
         if answer is not None and server in self.nameservers.servers()[1:]:
@@ -123,7 +127,7 @@ class CachingResolver:
         return answer
 
     async def _ask_servers(self, name: str, kind: str, patience: float | None) -> _Outcome:
-        """Ask the servers in their order. `patience` is the time after which the next is asked, too; None for never."""
+        """Query the servers in order. After `patience` seconds, also query the next; with None, only on failure."""
         try:
             question = to_question(os.urandom(2), name, kind)
         except ValueError:
@@ -162,9 +166,9 @@ async def _first_answer(servers: list[Server], question: bytes, patience: float 
 
 
 async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswer | None:
-    """Ask one server, and return its answer, or None if it gives none in time.
+    """Query one server, and return its answer, or None if none arrives in time.
 
-    Each question is sent from a port of its own, which makes answers harder to forge.
+    Each query is sent from its own port, which makes answers harder to spoof.
     """
     end = time.monotonic() + deadline
     family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
@@ -182,7 +186,7 @@ async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswe
 
 
 def _socket_address(server: Server) -> tuple[str, int] | tuple[str, int, int, int]:
-    """Return the address for `connect`, which takes the zone of `fe80::1%eth0` only as a number. Raises `OSError`."""
+    """Return the address for `connect`, which needs the zone of `fe80::1%eth0` as a number. May raise `OSError`."""
     address, port = server
     host, _, zone = address.partition("%")
     if not zone:
@@ -191,11 +195,11 @@ def _socket_address(server: Server) -> tuple[str, int] | tuple[str, int, int, in
 
 
 async def _exchange_by_udp(udp: socket.socket, question: bytes, seconds: float) -> bytes:
-    """Send the question once, and return the reply, or nothing if none comes in time. Other datagrams are skipped."""
+    """Send the query once, and return the reply, or empty bytes on timeout. Unrelated datagrams are ignored."""
     end = time.monotonic() + seconds
     udp.send(question)
     while seconds > 0 and await _is_readable(udp.fileno(), seconds):
-        with suppress(BlockingIOError):  # The kernel has dropped a damaged datagram.
+        with suppress(BlockingIOError):  # The kernel dropped a corrupt datagram.
             message = udp.recv(65_535)
             if is_reply(question, message):
                 return message
@@ -231,5 +235,5 @@ async def _exchange_by_tcp(server: Server, question: bytes) -> bytes:
 
 
 def _size(texts: Texts) -> int:
-    """Return the approximate memory of a cached answer."""
+    """Return the approximate memory size of a cached answer, in bytes."""
     return 500 + (60 * len(texts) + sum(map(len, texts)) if texts else 0)

@@ -1,4 +1,4 @@
-"""What the answers of DNS mean for a mail. These functions look nothing up.
+"""Rules for what DNS answers mean for a mail. These functions do no lookups.
 
 An SPF pass does not exempt mail by default, because spam domains publish SPF records, too.
 """
@@ -13,7 +13,7 @@ from raftcluster.mail.greylist.machine.settings import Settings
 
 
 def objection(facts: DnsFacts) -> str:
-    """Return the reason to distrust a client, or an empty text."""
+    """Return the reason to distrust a client, or an empty string."""
     if facts.listed_by:
         return f"{facts.listed_by} lists the client"
     if facts.spf.result in ("fail", "softfail"):
@@ -22,7 +22,7 @@ def objection(facts: DnsFacts) -> str:
 
 
 def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
-    """Return True if SPF lets the mail pass at once."""
+    """Return True if SPF exempts the mail from the wait."""
     if not settings.skip_spf or facts.listed_by:
         return False
     if settings.exempt_providers and any(map(is_provider_record, facts.spf.domains)):
@@ -31,9 +31,9 @@ def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
 
 
 def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
-    """Return True if SPF vouches for a client whose name has kept it from passing as a correspondent.
+    """Return True if SPF vouches for a client whose suspicious name kept it from passing as a correspondent.
 
-    A bot gains nothing here by an SPF record of its own.
+    A bot gains nothing here by publishing its own SPF record.
     """
     is_vouched = facts.spf.result == "pass" and not facts.listed_by
     return (
@@ -42,10 +42,10 @@ def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> boo
 
 
 def spf_pool(mail: Mail, facts: DnsFacts) -> str:
-    """Return the sender's domain if the client is one of its mail servers, and otherwise an empty text.
+    """Return the sender's domain if the client is one of its mail servers, and an empty string otherwise.
 
-    A spam domain can list its bots in its SPF record. They do not count as servers, because they are on access lines,
-    or have no name of their own and are scattered over many networks.
+    A spam domain can list its bots in its SPF record. Bots do not count as servers, because they have dynamic or
+    residential addresses, or lack a proper name and are scattered over many networks.
     """
     named_as = facts.spf.named_as
     name = mail.client_name

@@ -1,10 +1,9 @@
-"""Evaluates SPF (RFC 7208) with the library spftrace, on the resolver's event loop.
+"""SPF evaluation (RFC 7208) with the spftrace library, on the resolver's event loop.
 
-A spam domain can publish any record, so a pass alone says little. The trace of the evaluation tells which term has
-matched.
+A spam domain can publish any record, so a pass alone says little. The evaluation's trace shows which term matched.
 
-A client may choose the records, and the sender and HELO that their macros expand to. So the evaluator gets only what
-can concern this client, and one evaluation has limits for all of its records together.
+A client may control the records, as well as the sender and HELO that their macros expand to. The evaluator is therefore
+given only what can affect this client, and the limits apply to all records of one evaluation combined.
 """
 
 from __future__ import annotations
@@ -24,24 +23,28 @@ from raftcluster.mail.greylist.dns.facts import ClientAddress, SpfResult
 from raftcluster.mail.greylist.dns.resolver import Texts
 
 SPF_NETWORKS: Final = 600
-"""An SPF evaluation that meets more items in all its records ends in permerror, because each costs time. Terms of any
-kind, addresses, labels of mail hosts, TXT records and each 200 bytes of those count as items."""
+"""Maximum number of items in all records of an SPF evaluation, since each costs time. Exceeding it is a permerror.
+
+Terms of any kind, addresses, labels of mail hosts, TXT records and every 200 bytes of TXT data count as items.
+"""
 SPF_TERMS: Final = 64
-"""An SPF evaluation that meets more terms ends in permerror. Networks that do not contain the client do not count."""
+"""Maximum number of terms in an SPF evaluation. Exceeding it is a permerror.
+
+Networks that do not contain the client do not count.
+"""
 SPF_MACROS: Final = 12
-"""An SPF evaluation that meets more macros ends in permerror, because each may expand to a whole address."""
+"""Maximum number of macros in an evaluation, since each may expand to a whole address. Exceeding it is a permerror."""
 SPF_CLIENT_NAMES: Final = 2
-"""The mechanism `ptr` tries this many of the client's names. Further ones are ignored, because the client chooses
-them."""
+"""Number of the client's names that the `ptr` mechanism tries. The rest are ignored, since the client controls them."""
 
 
 WIDEST: Final = {4: 13, 6: 32}
-"""For each IP version, a range with a shorter prefix than this is too wide to be one sender's servers."""
+"""Shortest prefix length, by IP version, of a range that can plausibly be one sender's servers."""
 NARROWEST: Final = {4: 29, 6: 120}
-"""For each IP version, a range with a longer prefix than this counts as a single host."""
+"""Longest prefix length, by IP version, that counts as a range rather than a single host."""
 
 _LOCAL_PART_BYTES: Final = 64
-"""A local part is at most this long (RFC 5321, 4.5.3.1.1)."""
+"""Maximum length of a local part (RFC 5321, 4.5.3.1.1)."""
 _LABELS: Final = re.compile(r"(?:[!-\-/-~]{1,63}(?:\.|\Z))*")
 _MACRO_OF_CLIENT: Final = re.compile(r"%\{[hls]", re.IGNORECASE)
 _UNKNOWN: Final = "unknown"
@@ -49,14 +52,14 @@ _NETWORK: Final = re.compile(r"([-+~?]?)ip([46]):([0-9a-f.:]{2,45})(?:/(0|[1-9][
 
 
 class Resolver(Protocol):
-    """The source of an evaluation's answers."""
+    """The source of DNS answers for an SPF evaluation."""
 
     async def query(self, name: str, kind: str) -> Texts:
         """See `CachingResolver.query`."""
 
 
 class Network(NamedTuple):
-    """A valid term `ip4` or `ip6`."""
+    """A parsed, valid `ip4` or `ip6` term."""
 
     qualifier: str
     bits: int
@@ -65,7 +68,7 @@ class Network(NamedTuple):
 
 
 class Budget:
-    """The limits for all records of one evaluation together. Beyond them the methods raise `SpfPermError`."""
+    """Tracks the limits across all records of one evaluation. Its methods raise `SpfPermError` beyond them."""
 
     def __init__(self) -> None:
         self._networks = 0
@@ -74,7 +77,7 @@ class Budget:
         self._bytes = 0
 
     def add_answer(self, kind: str, texts: list[str]) -> None:
-        """Count the records of an answer."""
+        """Charge the records of a DNS answer to the budget."""
         if kind == "TXT":
             # The limit is checked later, when an SPF record among these texts is counted.
             self._networks += len(texts) + sum(map(len, texts)) // 200
@@ -82,7 +85,7 @@ class Budget:
             self.add(networks="".join(texts).count(".") if kind == "MX" else len(texts))
 
     def add_terms(self, record: str) -> None:
-        """Count a record that the library has to parse."""
+        """Charge an SPF record that the library has to parse to the budget."""
         self.add(terms=record.count(" ") + 1, macros=record.count("%"), size=len(record))
 
     def add(self, *, networks: int = 0, terms: int = 0, macros: int = 0, size: int = 0) -> None:
@@ -101,7 +104,7 @@ class Budget:
 
 
 class _Transport(spftrace.BaseResolver):
-    """The answers for one evaluation, without the parts that cannot change its result."""
+    """Supplies DNS answers to one evaluation, stripped of the parts that cannot affect its result."""
 
     def __init__(self, resolver: Resolver, client: ClientAddress) -> None:
         self._resolver = resolver
@@ -120,7 +123,7 @@ class _Transport(spftrace.BaseResolver):
             return "NOERROR", [self._shortened(each) for each in records_among(texts)[:2]]
         if rtype == "MX" or not texts:
             return "NOERROR", texts
-        # If a network around any of the addresses has the client, then so has that around the nearest.
+        # If a network around any of the addresses contains the client, so does the one around the nearest address.
         return "NOERROR", [min(texts, key=lambda each: number_of(each) ^ self._client)]
 
     def _shortened(self, record: str) -> str:
@@ -130,7 +133,7 @@ class _Transport(spftrace.BaseResolver):
         return record
 
     def _is_other_network(self, term: str) -> bool:
-        """Return True for a valid term `ip4` or `ip6` that does not have the client."""
+        """Return True for a valid `ip4` or `ip6` term that does not contain the client."""
         if (network := network_of(term)) is None:
             return False
         return network.bits != self._bits or bool((network.address ^ self._client) >> (network.bits - network.prefix))
@@ -138,12 +141,12 @@ class _Transport(spftrace.BaseResolver):
 
 class _Evaluator(spftrace.Evaluator):
     async def check_host(self, ip: Any, domain: str, sender: str, helo: str, use_exp: bool = False) -> Any:
-        """Evaluate without fetching the explanation of a failure, which is not used and may be slow to come."""
+        """Evaluate without fetching the explanation for a failure, which is unused and may be slow to fetch."""
         return await super().check_host(ip, domain, sender, helo, use_exp=False)
 
 
 def network_of(term: str) -> Network | None:
-    """Parse a valid term `ip4` or `ip6`. Return None for any other term."""
+    """Parse a valid `ip4` or `ip6` term. Return None for any other term."""
     if found := _NETWORK.fullmatch(term.lower()):
         qualifier, version, address, prefix = found.groups()
         family, bits = (socket.AF_INET, 32) if version == "4" else (socket.AF_INET6, 128)
@@ -154,38 +157,38 @@ def network_of(term: str) -> Network | None:
 
 
 def number_of(address: str) -> int:
-    """Return a valid address of either version as a number."""
+    """Convert a valid IPv4 or IPv6 address to an integer."""
     return int.from_bytes(socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address))
 
 
 def named_pass(version: int, prefix: int, domains: tuple[str, ...]) -> SpfResult:
-    """Return the result for a client in a network that the last of the domains permits."""
+    """Return the SPF result for a client in a network that the last of `domains` permits."""
     if prefix < WIDEST[version]:
         return SpfResult("pass")
     return SpfResult("pass", "range" if prefix <= NARROWEST[version] else "host", domains)
 
 
 def records_among(texts: list[str]) -> list[str]:
-    """Return the SPF records among those of the kind TXT."""
+    """Return the SPF records among a name's TXT records."""
     return [each for each in texts if each[:7].lower() in ("v=spf1", "v=spf1 ")]
 
 
 def _for_macros(text: str, longest: int) -> str:
-    """Return the text if it can be part of a domain name, otherwise a word that stands for it."""
+    """Return `text` if it can be part of a domain name, and a placeholder otherwise."""
     return text if len(text) <= longest and _LABELS.fullmatch(text) else _UNKNOWN
 
 
 async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo: str, seconds: float) -> SpfResult:
-    """Check a client against the record of the sender's domain.
+    """Check a client against the SPF record of the sender's domain.
 
-    A local part or HELO that fits no domain name is replaced, not exempt: most records do not look at either, and must
-    still expose a forgery. If a record that does look at them ends in an error, the client may have caused that, and
-    fails.
+    A local part or HELO that cannot be part of a domain name is replaced with a placeholder instead of skipping SPF:
+    most records use neither, and must still expose a forgery. If a record that does use them results in a permerror,
+    the client may have caused it, so the result is `fail`.
     """
     local, _, domain = sender.rpartition("@")
     names = _for_macros(local, _LOCAL_PART_BYTES), _for_macros(helo, core_limits.NAME_BYTES)
-    # The library counts each host of an `mx` without an address of the client's version as a void look-up, where the
-    # RFC counts terms.
+    # The library counts a void lookup for each `mx` host without an address of the client's IP version, whereas the RFC
+    # counts one per term.
     bounds = spftrace.Limits(time_limit=seconds, max_queries=limits.SPF_QUESTIONS, max_void=limits.SPF_QUESTIONS)
     evaluator = _Evaluator(_Transport(resolver, client), bounds)
     found = await evaluator.evaluate(str(client), f"{names[0]}@{domain}", names[1])
@@ -195,7 +198,7 @@ async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo:
         return SpfResult("fail")
     if found.result != "pass":
         return SpfResult(found.result)
-    # The evaluation ends at the first match: it is the term that was begun last.
+    # Evaluation stops at the first match, so the matching term is the last one that was started.
     match = next(each for each in reversed(events) if each.kind == "mech_start")
     term = match.data
     prefix = term[f"cidr{client.version}"]
@@ -211,9 +214,9 @@ async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo:
 
 
 async def ranges(resolver: Resolver, domain: str) -> list[str]:
-    """Return the networks that a domain's record and its includes permit by `ip4` and `ip6`, or raise `Unavailable`.
+    """Return the networks that a domain's record and its includes permit with `ip4` and `ip6`, or raise `Unavailable`.
 
-    Terms after a prohibition are left out, because it may overlap them.
+    Terms after a non-pass term are omitted, because that term may overlap them.
     """
     found: set[str] = set()
     names = [domain]
@@ -234,7 +237,7 @@ async def ranges(resolver: Resolver, domain: str) -> list[str]:
 
 
 async def _terms(resolver: Resolver, name: str) -> list[spftrace.Term]:
-    """Return the terms of a record in the order of their evaluation. Raises `Unavailable`."""
+    """Return the terms of a name's SPF record in evaluation order. Raises `Unavailable` if there is no valid one."""
     texts = await resolver.query(name, "TXT")
     if texts is None:
         raise Unavailable(f"no name server answered for {name}", subject=name)

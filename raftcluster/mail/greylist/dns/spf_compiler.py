@@ -1,15 +1,15 @@
-"""Compiles a domain's SPF records (RFC 7208) into ranges of addresses, so that a later client needs only one search.
+"""Compiles a domain's SPF records (RFC 7208) into address ranges, so that later clients need only a binary search.
 
 For example, `v=spf1 ip4:192.0.2.0/24 -all` becomes three ranges: the addresses below that network fail, those in it
-pass, and those above it fail. Each range has the result that `spf.evaluate` gives to the clients in it.
+pass, and those above it fail. Each range has the result that `spf.evaluate` would return for the clients in it.
 
-The compiler goes through the terms from left to right, as the RFC's `check_host()` does. It works for one client, and
-sends only the DNS queries that an evaluation for that client would send. Once that client has its result, it goes on
-as far as the cached answers reach.
+The compiler processes the terms from left to right, like the RFC's `check_host()`. It runs on behalf of one client, and
+sends only the DNS queries that an evaluation for that client would send. Once that client has its result, the compiler
+continues as far as cached answers allow.
 
-It stops for good at whatever ranges cannot express: a macro, `ptr`, `exists`, an error, a term other than `all` in an
-included record whose result is not pass, and the point at which any client might exceed a limit. The ranges up to
-there stay valid, because the first match decides. All other clients have no compiled result, and are evaluated.
+It stops permanently at anything that ranges cannot express: a macro, `ptr`, `exists`, an error, a non-pass term other
+than `all` in an included record, and the point at which any client might exceed a limit. The ranges compiled so far
+remain valid, because the first match decides. All other clients have no compiled result, and are evaluated normally.
 
 Everything here runs on the resolver's event loop.
 """
@@ -33,29 +33,29 @@ from raftcluster.mail.greylist.dns.facts import ClientAddress, CompiledSpf, SpfR
 from raftcluster.mail.greylist.dns.resolver import CachedAnswer, CachingResolver, Texts
 
 _MAX_NETWORK_TERM_BYTES: Final = len(" +ip6:/128") + 45
-"""A term `ip4` or `ip6` is at most this long, since the text of an IPv6 address has at most 45 characters."""
+"""Maximum length of an `ip4` or `ip6` term. An IPv6 address has at most 45 characters."""
 _PARSER_CACHE_SIZE: Final = 256
-"""Each of the two caches of parsed records holds this many."""
+"""Capacity of each of the two caches of parsed records."""
 
 
 class _StopCompiling(Exception):
-    """Ends the compilation. The clients that no range contains so far are left to `spf.evaluate`."""
+    """Raised to stop compiling. Clients that are not yet in any range are left to `spf.evaluate`."""
 
 
 class _Record(NamedTuple):
-    """Holds a parsed SPF record for the clients of one IP version."""
+    """A parsed SPF record, for the clients of one IP version."""
 
     mechanisms: list[spf.Network | spftrace.Term]
-    """The mechanisms are in the order of the record. Networks of the other IP version are left out."""
+    """The mechanisms in record order, without networks of the other IP version."""
     redirect: spftrace.Term | None
     text_without_networks: str
-    """This is the record's text without its valid terms `ip4` and `ip6`."""
+    """The record's text without its valid `ip4` and `ip6` terms."""
     max_overlap: int
-    """A client is in at most this many of the record's networks."""
+    """Upper bound on the number of the record's networks that contain any one client."""
 
 
 class _Range(NamedTuple):
-    """Gives a result to the addresses from `first` to `last`, both included, unless an earlier range has them."""
+    """The result for the addresses from `first` to `last` inclusive, unless an earlier range contains them."""
 
     first: int
     last: int
@@ -63,7 +63,7 @@ class _Range(NamedTuple):
 
 
 class Compiler:
-    """Compiles a domain's records once, and asks DNS only for what one client needs."""
+    """A single-use compiler for a domain's SPF records, which queries DNS only for what one client needs."""
 
     def __init__(self, resolver: CachingResolver, client: ClientAddress) -> None:
         self._resolver = resolver
@@ -71,18 +71,18 @@ class Compiler:
         self._bits = client.max_prefixlen
         self._client = int(client)
         self._has_client_matched = False
+        # Becomes False if compiling stops only because a DNS answer is missing.
         self._is_complete = True
-        """This becomes False if the compiler stops only because it lacks an answer."""
+        # In the order of their mechanisms. Ranges may overlap.
         self._ranges: list[_Range] = []
-        """The ranges are in the order of their mechanisms, and may overlap."""
         self._answers: dict[tuple[str, str], CachedAnswer] = {}
         self._budget = spf.Budget()
         self._questions = 0
         self._dns_terms = 0
         self.end = time.monotonic() + limits.SPF_SECONDS
-        """At this moment of `time.monotonic()`, the time for the compilation and a later evaluation is over."""
+        """The `time.monotonic()` deadline for the compilation and any subsequent evaluation."""
         self.expires = math.inf
-        """At this moment of `time.monotonic()`, the first of the used answers expires."""
+        """When the first of the DNS answers used expires, by `time.monotonic()`."""
 
     async def compile(self, domain: str) -> CompiledSpf:
         """Compile the records of a domain, whose name must be in lower case."""
@@ -111,17 +111,17 @@ class Compiler:
         return 600 + 200 * len(self._ranges) + sum(200 + len(name) for name, _ in self._answers)
 
     async def query(self, name: str, kind: str) -> Texts:
-        """Answer a later evaluation's question from the compiler's answers if possible, so that none is sent twice."""
+        """Answer a query for a subsequent evaluation, reusing the compiler's answers so that none is sent twice."""
         answer = self._answers.get((name.lower().rstrip("."), kind))
         if answer is None:
             return await self._resolver.query(name, kind)
         return answer.texts
 
     async def _add_record(self, domains: tuple[str, ...], included_as: str | None) -> str:
-        """Add the ranges in the record of the last of `domains`, and return its result for all other clients.
+        """Add the ranges from the record of the last of `domains`, and return its result for all other clients.
 
-        `domains` begins with the sender's domain, and follows each `include` and `redirect` that has led here. For an
-        included record, `included_as` is the result that a client gets in the end if it passes there. Else it is None.
+        `domains` starts with the sender's domain, followed by each `include` and `redirect` that led here. For an
+        included record, `included_as` is the final result for a client that passes in it. Otherwise it is None.
         """
         domain = domains[-1]
         if not valid_domain(domain) or domain[-1].isspace():
@@ -139,8 +139,8 @@ class Compiler:
             if isinstance(mechanism, spftrace.Term) and mechanism.name == "all":
                 return result  # Later mechanisms and a `redirect` are ignored (5.1).
             if included_as is not None and result != "pass":
-                # `include` matches only on a pass (5.2). A client that matches here would go on in the including
-                # record, so this mechanism has no final result to give to a range.
+                # `include` matches only on a pass (5.2). A client that matches here would continue in the including
+                # record, so this mechanism has no final result to assign to a range.
                 raise _StopCompiling
             final_result = included_as or result
             if isinstance(mechanism, spf.Network):
@@ -159,7 +159,7 @@ class Compiler:
         return await self._add_record((*domains, target), included_as)
 
     def _parse_within_budget(self, text: str) -> _Record:
-        """Parse a record, and count it as the evaluation for the most costly client would.
+        """Parse a record, and charge it to the budget as an evaluation for the most expensive client would.
 
         Raises `SpfError` if the record is invalid, or if any client might exceed a limit.
         """
@@ -169,12 +169,12 @@ class Compiler:
         else:
             record = _parse_record(text, self._bits)  # The cache bounds the number of its records, but not their size.
         self._budget.add_terms(record.text_without_networks)
-        # An evaluation counts only those networks as terms that contain its client.
+        # An evaluation counts a network as a term only if it contains the client.
         self._budget.add(terms=record.max_overlap, size=record.max_overlap * _MAX_NETWORK_TERM_BYTES)
         return record
 
     async def _add_hosts(self, term: spftrace.Term, result: str, domains: tuple[str, ...]) -> None:
-        """Add a range for each address of the hosts that a mechanism `a` or `mx` names (RFC 7208, 5.3 and 5.4)."""
+        """Add a range for each address of the hosts in an `a` or `mx` mechanism (RFC 7208, 5.3 and 5.4)."""
         if term.name not in ("a", "mx"):
             raise _StopCompiling  # `ptr` and `exists` name no addresses.
         target = self._target(term, domains)
@@ -184,7 +184,7 @@ class Compiler:
         if term.name == "mx":
             hosts = await self._ask(target, "MX")
         if len(hosts) > MAX_MX_RECORDS:
-            raise _StopCompiling  # So many mail hosts are a permerror (4.6.4).
+            raise _StopCompiling  # Too many mail hosts are a permerror (4.6.4).
 
         if self._version == 4:
             kind = "A"
@@ -199,7 +199,7 @@ class Compiler:
                 self._add_range(spf.number_of(address), prefix, result, domains)
 
     def _add_range(self, address: int, prefix: int, result: str, domains: tuple[str, ...]) -> None:
-        """Give `result` to the network with this prefix length around `address`."""
+        """Assign `result` to the network with this prefix length that contains `address`."""
         first, last = _first_and_last(address, self._bits - prefix)
         if result == "pass":
             spf_result = spf.named_pass(self._version, prefix, domains)
@@ -215,7 +215,7 @@ class Compiler:
         if self._dns_terms > spftrace.MAX_DNS_TERMS:
             raise _StopCompiling  # More than ten such terms are a permerror (RFC 7208, 4.6.4).
         if "%" in term.raw:
-            raise _StopCompiling  # A macro may expand to another name for each client or sender (7).
+            raise _StopCompiling  # A macro may expand differently for each client or sender (7).
         return (term.arg or domains[-1]).lower().rstrip(".")
 
     async def _ask(self, name: str, kind: str) -> list[str]:
@@ -227,26 +227,26 @@ class Compiler:
         answer = self._answers.get(key) or self._resolver.cached(key)
         if answer is None:
             if self._has_client_matched or time.monotonic() > self.end:
-                # An evaluation would have ended by now. A later client that needs more terms compiles again.
+                # An evaluation would have stopped by now. A later client that needs more terms recompiles.
                 self._is_complete = False
                 raise _StopCompiling
             answer = await self._resolver.fetch(key)
         self._answers[key] = answer
         self.expires = min(self.expires, answer.expires)
         if answer.texts is None:
-            raise _StopCompiling  # The look-up has failed, which is a temperror (RFC 7208, 4.4 and 5).
+            raise _StopCompiling  # The lookup failed, which is a temperror (RFC 7208, 4.4 and 5).
         self._budget.add_answer(kind, answer.texts)
         return answer.texts
 
 
 def _first_and_last(address: int, host_bits: int) -> tuple[int, int]:
-    """Return the first and the last address of the network around `address` that has this many bits for its hosts."""
+    """Return the first and last address of the network that contains `address` and has `host_bits` host bits."""
     host_mask = (1 << host_bits) - 1
     return address & ~host_mask, address | host_mask
 
 
 def _parse_record(text: str, bits: int) -> _Record:
-    """Parse a record for clients whose addresses have this many bits.
+    """Parse a record for clients whose addresses are `bits` long.
 
     Raises `SpfError` if it is invalid or too large, and `_StopCompiling` if it has unprintable characters.
     """
@@ -254,12 +254,12 @@ def _parse_record(text: str, bits: int) -> _Record:
     words = [word for word in text.split(" ") if word]
     networks = [spf.network_of(word) for word in words]
     text_without_networks = " ".join(word for word, network in zip(words, networks, strict=True) if network is None)
-    spf.Budget().add_terms(text_without_networks)  # This refuses too large a record before the library spends time.
+    spf.Budget().add_terms(text_without_networks)  # Reject an oversized record before the library parses it.
     if not text.isprintable():
         raise _StopCompiling  # The grammar of RFC 7208 allows only spaces and visible characters.
     parsed = _cached_parse_terms(text_without_networks)
 
-    # The networks go back to their places among the library's terms. The first word is the version, `v=spf1`.
+    # Put the networks back in their positions among the library's terms. The first word is the version, `v=spf1`.
     parsed_terms = iter(parsed.terms)
     mechanisms: list[spf.Network | spftrace.Term] = []
     ranges = []
@@ -289,6 +289,6 @@ def _max_overlap(ranges: list[tuple[int, int]]) -> int:
 
 
 _cached_parse_record: Final = lru_cache(_PARSER_CACHE_SIZE)(_parse_record)
-"""This cache pays because many domains include the same few records."""
+"""Cached, because many domains include the same few records."""
 _cached_parse_terms: Final = lru_cache(_PARSER_CACHE_SIZE)(spftrace.parse)
-"""This cache pays because many records are equal without their networks."""
+"""Cached, because many records are identical once their networks are removed."""

@@ -1,8 +1,8 @@
-"""Writes DNS questions and reads their answers (RFC 1035, section 4).
+"""Encoding of DNS queries and parsing of their answers (RFC 1035, section 4).
 
-A sender's domain writes the answers. dnspython and pycares build objects for all that one contains, without a limit on
-the work, and pycares withholds the lifetime of an absence. This reader takes only what SPF and block lists need, and
-counts its steps. The tests compare it with dnspython.
+The answers are controlled by a sender's domain. dnspython and pycares build objects for everything in an answer, with
+no bound on the work, and pycares does not expose the TTL of a negative answer. This parser extracts only what SPF and
+blocklists need, and bounds its work. The tests compare it with dnspython.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.mail.greylist import limits
 
 DNS_ANSWER_RECORDS: Final = 256
-"""An answer with more records counts as no answer."""
+"""Maximum number of records in an answer. A larger answer is treated as no answer."""
 DNS_ANSWER_PARTS: Final = 1_000
-"""An answer whose records together have more labels and strings counts as no answer."""
+"""Maximum total number of labels and strings in an answer's records. A larger answer is treated as no answer."""
 DNS_CACHE_SECONDS: Final = 3_600.0
-"""No answer is cached for longer, whatever its time to live, so that a corrected record acts within the hour."""
+"""Maximum caching time regardless of TTL, so that a corrected record takes effect within an hour."""
 
 
 KINDS: Final = {"A": 1, "PTR": 12, "MX": 15, "TXT": 16, "AAAA": 28}
 UDP_BYTES: Final = 1_232
-"""The node accepts UDP answers of this size, which fits every link that carries IPv6."""
+"""The UDP payload size that the node accepts. It fits on any link that carries IPv6."""
 
-# Kinds and the class of records.
+# Record types, and the record class.
 _NS: Final = 2
 _SOA: Final = 6
 _OPT: Final = 41
 _INTERNET: Final = 1
 
-# The flags of a message, and the codes in their last four bits.
+# Header flags, and the response codes in their low four bits.
 _IS_ANSWER: Final = 0x8000
 _IS_AUTHORITATIVE: Final = 0x0400
 _TRUNCATED: Final = 0x0200
@@ -49,7 +49,7 @@ _EDNS: Final = b"\0" + _RECORD.pack(_OPT, UDP_BYTES, 0, 0)
 
 
 class DnsAnswer(NamedTuple):
-    """A server's records for one question."""
+    """The records that a server returned for one query."""
 
     texts: list[str] | None
     """The addresses, names or TXT strings. The list is empty if there are none, and None if there are too many."""
@@ -57,9 +57,9 @@ class DnsAnswer(NamedTuple):
 
 
 def to_question(id: bytes, name: str, kind: str) -> bytes:
-    """Return the message that asks for the records of a name. `id` has two bytes.
+    """Encode a query for the records of a name. `id` is two bytes long.
 
-    Raises `ValueError` if the DNS can have no such name.
+    Raises `ValueError` if `name` is not a valid DNS name.
     """
     labels = name.encode("ascii").split(b".")
     if len(name) > core_limits.NAME_BYTES or not all(0 < len(each) < 64 for each in labels):
@@ -69,12 +69,12 @@ def to_question(id: bytes, name: str, kind: str) -> bytes:
 
 
 def is_truncated(message: bytes) -> bool:
-    """Return True if the whole answer has to be fetched by TCP."""
+    """Return True if the answer is truncated, and has to be fetched again over TCP."""
     return bool(int.from_bytes(message[2:4]) & _TRUNCATED)
 
 
 def is_reply(question: bytes, message: bytes) -> bool:
-    """Return True if the message replies to this question, be it with an error. It repeats the id and the question."""
+    """Return True if the message is a reply to this query, even an error. A reply echoes the id and the question."""
     if len(message) < _HEAD.size or message[:2] != question[:2]:
         return False
     _, flags, questions, _, _, _ = _HEAD.unpack_from(message)
@@ -87,10 +87,10 @@ def is_reply(question: bytes, message: bytes) -> bool:
 
 
 def to_answer(question: bytes, message: bytes) -> DnsAnswer | None:
-    """Return the answer in a message.
+    """Parse the answer in a message.
 
-    The result is None if the server has failed or refused, if it does not look names up for its clients, or if the
-    message is no reply to the question.
+    Return None if the server failed or refused, if it does not offer recursion, or if the message is not a reply to the
+    query.
     """
     if not is_reply(question, message):
         return None
@@ -112,10 +112,10 @@ def to_answer(question: bytes, message: bytes) -> DnsAnswer | None:
 
 
 def _proves_absence(flags: int, authority_kinds: set[int]) -> bool:
-    """Return True if a reply without records and without an error says that there are none.
+    """Return True if a reply with no records and no error is a real negative answer.
 
-    A server that does not recurse sends such a reply, too. It refers the client to other servers (RFC 2308, 2.2), or
-    says nothing at all.
+    A non-recursive server also sends such replies, as a referral to other servers (RFC 2308, 2.2) or with no content at
+    all.
     """
     if _SOA in authority_kinds:
         return True
@@ -123,13 +123,13 @@ def _proves_absence(flags: int, authority_kinds: set[int]) -> bool:
 
 
 class _Reader:
-    """Reads one DNS message. It raises `OverflowError` beyond `DNS_ANSWER_RECORDS` or `DNS_ANSWER_PARTS`."""
+    """Parser for one DNS message. Raises `OverflowError` beyond `DNS_ANSWER_RECORDS` or `DNS_ANSWER_PARTS`."""
 
     def __init__(self, message: bytes) -> None:
         self._message = message
         self._steps = iter(range(DNS_ANSWER_PARTS))
         self.authority_kinds: set[int] = set()
-        """The kinds of the records in the authority section, which is read only if the wanted records are missing."""
+        """The record types in the authority section, which is read only if the wanted records are missing."""
 
     def answer(self, at: int, wanted: int, answers: int, authorities: int) -> DnsAnswer:
         """Read the records of the `wanted` kind. Their names are ignored, because the server has followed any CNAME."""
@@ -152,7 +152,7 @@ class _Reader:
                     texts.append(self._text(kind, at - size, at))
             else:
                 self.authority_kinds.add(kind)
-                if kind == _SOA:  # Its last field is the lifetime of an absence (RFC 2308, 5).
+                if kind == _SOA:  # Its last field is the TTL of a negative answer (RFC 2308, 5).
                     lifetime = min(lifetime, seconds, int.from_bytes(message[at - 4 : at]))
         return DnsAnswer(texts, lifetime if texts else min(lifetime, limits.DNS_ABSENT_SECONDS))
 
@@ -175,7 +175,7 @@ class _Reader:
         raise OverflowError
 
     def _name(self, at: int, *, follow: bool) -> tuple[str, int]:
-        """Return the name, and the place behind it. Without `follow` it ends at a pointer."""
+        """Return the name at offset `at`, and the offset after it. Without `follow`, stop at a compression pointer."""
         message = self._message
         labels = list[bytes]()
         for _ in self._steps:

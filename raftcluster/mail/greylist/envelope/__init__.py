@@ -1,5 +1,5 @@
-"""What the parts of a mail's envelope tell by themselves, without any look-up.
+"""What can be inferred from a mail's envelope alone, without any lookup.
 
-`addresses` has the forms of senders and recipients, `client_names` judges the name of the client, and `idn` spells
-international domains.
+`addresses` derives the forms of senders and recipients, `client_names` classifies the client's host name, and `idn`
+converts internationalized domains.
 """

@@ -1,6 +1,6 @@
-"""Further forms of an address, beyond the normal form of `machine.rules`.
+"""Derived forms of an address, beyond the normal form of `machine.rules`.
 
-Records and list entries are stored in the normal form, so these forms are for aliases:
+Records and list entries are stored in the normal form. The forms here are used for aliases:
 
 plain_address   srs:d=prvs=1234abcdef=user@bücher.example   ->  srs:d=user@xn--bcher-kva.example
 service_of      0100018f2a7b3c4d-1a2b3c4d-...@amazonses.com  ->  #@amazonses.com
@@ -27,7 +27,7 @@ _RANDOM: Final = re.compile(
 )
 _UUID: Final = re.compile(rb"(?<![0-9a-z])(?:[0-9a-f]{8}|#)(?:-(?:[0-9a-f]{4}|#)){3}-(?:[0-9a-f]{12}|#)(?![0-9a-z])")
 _AFTER_ADDRESS: Final = re.compile(rb"(=[^=_]+__).+")
-"""This matches `user=customer.example__IDENTIFIER`, as Salesforce writes it."""
+"""Matches Salesforce's format, `user=customer.example__IDENTIFIER`."""
 _RUN: Final = re.compile(rb"#(?:[-._=]#)+")
 _SIMPLE: Final = re.compile(rb"(?>(?:[a-z]{1,16}+[0-9]{,7}+(?<![0-9a-f]{8})[-._@]|[a-z][0-9a-z]{,6}+[-._@])+)[a-z]++")
 
@@ -44,16 +44,16 @@ class RecipientForms(NamedTuple):
 
 @lru_cache(maxsize=_RECIPIENTS_KEPT)
 def recipient_forms(recipient: str | bytes) -> RecipientForms:
-    """Return the forms of a recipient, or raise `Rejected`. They are cached, because the same recipients recur."""
+    """Return the forms of a recipient, or raise `Rejected`. Cached, because the same recipients recur."""
     normal = normal_recipient(recipient)
     in_ascii = to_ascii_address(normal)
     return RecipientForms(normal, in_ascii, in_ascii.rpartition(b"@")[2], mailbox_of(normal), b"xn--" in in_ascii)
 
 
 def simple_sender(sender: str | bytes) -> bytes:
-    """Return the address in lower case if that is its normal form and it has no other forms; otherwise empty bytes.
+    """Return the lowercased address if that is its normal form and it has no other forms, or else empty bytes.
 
-    This is a short cut that serves many senders.
+    This fast path covers many senders.
     """
     address = (sender.encode("ascii", "replace") if isinstance(sender, str) else sender).lower()
     return address if len(address) <= ADDRESS_BYTES and _SIMPLE.fullmatch(address) else b""
@@ -69,7 +69,7 @@ def plain_address(address: bytes) -> bytes:
 def plain_sender(given: str | bytes, normal: bytes) -> bytes:
     """Return the `plain_address` of a sender.
 
-    This needs the address as it was `given`, because the normal form of `prvs=user=TAG@d` has lost the user.
+    The address is also needed as it was `given`, because normalizing `prvs=user=TAG@d` loses the user.
     """
     if given[:5].lower() in ("prvs=", b"prvs=") and len(given) <= ADDRESS_BYTES:
         untagged, tags = _TAG_BEHIND.subn(_user_before_tag, to_bytes(given).lower())
@@ -79,9 +79,9 @@ def plain_sender(given: str | bytes, normal: bytes) -> bytes:
 
 
 def service_of(sender: bytes) -> bytes:
-    """Return a plain sender with `#` for identifiers that change with each message.
+    """Return a plain sender address with its per-message identifiers replaced by `#`.
 
-    The last two labels of the domain stay.
+    The last two labels of the domain are never replaced.
     """
     local, at, domain = sender.rpartition(b"@")
     replaced = None
@@ -89,10 +89,10 @@ def service_of(sender: bytes) -> bytes:
         if replaced := _AFTER_ADDRESS.search(local):
             local = local[: replaced.end(1)] + b"#"
         local = _RUN.sub(b"#", _TOKEN.sub(_masked, _UUID.sub(b"#", local) if local.count(b"-") >= 4 else local))
-    elif not local.isdigit():  # A local part of digits alone is the name of a mailbox, and stays.
+    elif not local.isdigit():  # An all-digit local part is a mailbox name, and is kept.
         local = _TOKEN.sub(_masked, local)
     dots = domain.count(b".")
-    if dots > 2 or (dots == 2 and len(domain.split(b".")[1]) > 3):  # A domain such as `name.co.uk` stays whole.
+    if dots > 2 or (dots == 2 and len(domain.split(b".")[1]) > 3):  # A domain such as `name.co.uk` is kept whole.
         first, dot, rest = domain.partition(b".")
         domain = (b"#" if replaced else _TOKEN.sub(_masked, first)) + dot + rest
     return local + at + domain
@@ -105,7 +105,7 @@ def mailbox_of(address: bytes) -> bytes:
 
 
 def without_srs(address: bytes) -> bytes:
-    """Return the original sender of an SRS address in lower case. Any other address is returned unchanged."""
+    """Return the original sender inside a lowercase SRS address. Any other address is returned unchanged."""
     found = _SRS.fullmatch(address)
     return found[2] + b"@" + found[1] if found else address
 

@@ -1,11 +1,11 @@
-"""What a client's verified name tells: whose pool the host is in, or that a provider has generated it for a customer.
+"""Classifies a client's verified name as either part of an organization's pool or a provider's generic name.
 
-The hosts of one organisation retry each other's mail. The customers of an access or cloud provider have names below one
-domain, too, but nothing else in common. Their names have a word such as `dsl`, the address, or a serial number. Large
-senders also number their hosts by address (`a8-31.smtp-out.amazonses.com`), so a word such as `smtp`, also in the
-registered domain, outweighs numbers.
+The hosts of one organization retry each other's mail. The customers of an access or cloud provider also have names
+under one domain, but nothing else in common. Their names contain a word such as `dsl`, the IP address, or a serial
+number. Large senders also number their hosts by address (`a8-31.smtp-out.amazonses.com`), so a word such as `smtp`,
+even in the registered domain, outweighs numbers.
 
-Names are judged on the node, never in `apply`: nodes may have different editions of the Public Suffix List.
+Names are classified on the node, never in `apply`, because nodes may have different editions of the Public Suffix List.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 _NAMES_KEPT: Final = 16_384
 _RECENT_NAMES: Final = 1_024
-"""This many names are cached, because one check asks about the same name several times."""
-_reading_suffixes: Final = threading.RLock()  # A signal's handler may make a call within a call.
+"""Size of the caches of recent names. One check looks at the same name several times."""
+_reading_suffixes: Final = threading.RLock()  # Reentrant, because a signal handler may call in during a call.
 _DIGIT: Final = re.compile("[0-9]")
 _NAME: Final = re.compile(r"(?=.{,253}$)(?:[a-z0-9_-]+\.)+[a-z][a-z0-9-]*")
 
@@ -46,7 +46,7 @@ _SERIAL: Final = re.compile(r"(?<!ptr)(?<![0-9])[0-9]{4}|(?=[a-f]*[0-9])[0-9a-f]
 
 
 def is_generic_name(name: str | None, client: str) -> bool:
-    """Return True if a provider has generated this name for a customer's line or rented host.
+    """Return True if a provider generated this name for a customer's connection or rented host.
 
     `client` is the IP address. The result is False for a client without a name.
     """
@@ -55,24 +55,24 @@ def is_generic_name(name: str | None, client: str) -> bool:
 
 
 def depends_on_address(name: str | None) -> bool:
-    """Return True if `is_generic_name` and `pool_of` may differ between the clients of this name."""
+    """Return True if `is_generic_name` and `pool_of` depend on the client's address for this name."""
     return _is_generated(name) is None
 
 
 def is_access_line(name: str | None) -> bool:
-    """Return True for a generic name with a word such as `dsl`: no mail server is expected there."""
+    """Return True for a dynamic or residential name with a word such as `dsl`, where no mail server is expected."""
     return bool(_ACCESS.search(_split_name(name)[0]))
 
 
 @lru_cache(maxsize=_NAMES_KEPT)
 def must_wait_longer(name: str) -> bool:
-    """Return True for an access line, unless its name also has a sign of a server, such as `static` or `mail`."""
+    """Return True for a dynamic or residential name, unless it also suggests a server, as `static` or `mail` do."""
     host = _split_name(name)[0]
     return is_access_line(name) and not ("static" in host or _RENTED.search(host) or _MAIL.search(host))
 
 
 def is_rented_host(name: str | None) -> bool:
-    """Return True for a name with a word such as `vps`, whose customer may well run a mail server."""
+    """Return True for a name with a word such as `vps`, which suggests a host that may well run a mail server."""
     return bool(_RENTED.search((name or "").lower()))
 
 
@@ -86,7 +86,7 @@ def pool_of(name: str | None, client: str) -> str:
 
 
 def load_suffixes() -> None:
-    """Read the Public Suffix List now, not at the first name."""
+    """Load the Public Suffix List now instead of on first use."""
     _suffixes()
 
 
@@ -107,18 +107,18 @@ def _is_generated(name: str | None) -> bool | None:
 
 @lru_cache(maxsize=_RECENT_NAMES)
 def _split_name(name: str | None) -> tuple[str, str]:
-    """Return the labels before the registered domain, and that domain."""
+    """Split a name into the labels before its registered domain, and that domain."""
     name = (name or "").lower().rstrip(".")
     if not _NAME.fullmatch(name):
         return "", ""
     organisation = _suffixes().privatesuffix(name) or ""
     if not organisation or (organisation == name and _is_below_private_suffix(name)):
-        return name, organisation  # The list has the domains below which some clouds name their customers' hosts.
+        return name, organisation  # The list includes domains under which clouds name their customers' hosts.
     return name.removesuffix(organisation), organisation
 
 
 def _has_address(host: str, client: str) -> bool:
-    """Return True if the labels have the end of the address: two bytes of IPv4 in any order, or two groups of IPv6."""
+    """Return True if `host` embeds the end of the address: two IPv4 bytes in either order, or two IPv6 groups."""
     try:
         address = ip_address(client)
     except ValueError:
@@ -133,12 +133,12 @@ def _has_address(host: str, client: str) -> bool:
 
 
 def _is_below_private_suffix(name: str) -> bool:
-    """Return True if a domain lies below a company's entry in the Public Suffix List, not a registry's like `co.uk`."""
+    """Return True if a domain is under a private entry of the Public Suffix List, not a registry's like `co.uk`."""
     return name.count(".") > 1 and _suffixes(only_icann=True).privatesuffix(name) != name
 
 
 def _suffixes(*, only_icann: bool = False) -> PublicSuffixList:
-    """Return the Public Suffix List. Only one thread reads it, because many at once would take seconds."""
+    """Return the Public Suffix List. Only one thread loads it, because many concurrent loads would take seconds."""
     with _reading_suffixes:
         return _read_suffixes(only_icann)
 

@@ -1,8 +1,8 @@
-"""One spelling for internationalised domain names: `bücher.example` is `xn--bcher-kva.example`.
+"""Canonical spelling of internationalized domain names: `bücher.example` becomes `xn--bcher-kva.example`.
 
-`apply` must not use this module, because case and compatibility forms follow the Unicode version of the node's Python.
-Python's own codec `idna` follows the standard of 2003, which takes `faß.de` for `fass.de`; today they are two domains
-(RFC 5891).
+`apply` must not use this module, because case and compatibility mappings depend on the Unicode version of the node's
+Python. Python's `idna` codec is not used because it follows the 2003 standard, which maps `faß.de` to `fass.de`; today
+they are two domains (RFC 5891).
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ from typing import Final
 
 _LABEL_CHARACTERS: Final = 63
 _FOREIGN_CHARACTERS: Final = 63
-"""A domain with more non-ASCII characters than this is not encoded, because Punycode takes quadratic time."""
+"""Maximum number of non-ASCII characters in a domain that gets encoded. Punycode takes quadratic time."""
 _DOMAIN_CHARACTERS: Final = 255
 
 
 def to_ascii_domain(domain: str) -> str:
-    """Return the domain as the DNS has it, in lower case.
+    """Return a domain in the lowercase ASCII form that DNS uses.
 
-    Text that can be no domain stays as it is, but for its case.
+    A string that cannot be a domain is only lowercased.
     """
     if domain.isascii() or len(domain) > _DOMAIN_CHARACTERS:
         return domain.lower()
     return _encoded(domain)
 
 
-@lru_cache(maxsize=256)  # One check asks several times.
+@lru_cache(maxsize=256)  # One check converts the same domain several times.
 def _encoded(domain: str) -> str:
-    compatible = unicodedata.normalize("NFKC", domain)  # One character may become 18.
+    compatible = unicodedata.normalize("NFKC", domain)  # One character may expand to 18.
     if len(compatible) > _DOMAIN_CHARACTERS:
         return domain.lower()
-    lower = "".join(map(str.lower, compatible))  # Lowering each character alone avoids the Greek final sigma.
+    lower = "".join(map(str.lower, compatible))  # Lowercase per character, to avoid the Greek final sigma.
     normal = unicodedata.normalize("NFC", lower).replace("\N{IDEOGRAPHIC FULL STOP}", ".")
     if len(normal) - len(normal.encode("ascii", "ignore")) > _FOREIGN_CHARACTERS:
         return domain.lower()
@@ -57,7 +57,7 @@ def to_ascii_address(address: bytes) -> bytes:
 
 
 def spellings_of(name: str) -> list[str]:
-    """Return an address or a domain as it is given, then with the domain in ASCII and in Unicode where that differs."""
+    """Return the distinct spellings of an address or domain: as given, then with an ASCII and a Unicode domain."""
     local, at, domain = name.rpartition("@")
     if domain.isascii() and "xn--" not in domain.lower():
         return [name]

@@ -1,4 +1,4 @@
-"""The mail that is exempt from greylisting although no operator has listed it. Begin with `built_in`.
+"""Built-in exemptions: mail that skips greylisting without an operator having listed it. Start with `built_in`.
 
 `provider_ranges` fetches the addresses of the large providers, and `member_addresses` finds those of the other members.
 """

@@ -1,6 +1,6 @@
-"""The mail that is exempt out of the box, as `exemptions.toml` lists it, and the clients that are suspicious.
+"""The built-in exemptions listed in `exemptions.toml`, and the test for suspicious clients.
 
-Nothing here needs a look-up.
+Nothing here needs a lookup.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ GENERIC_NAME: Final = "the client has a generic name, as of an access line or a 
 TEXT: Final = files("raftcluster.mail.greylist.exempt").joinpath("exemptions.toml").read_text("utf-8")
 _FILE: Final = tomllib.loads(TEXT)
 _ROLES: Final = tuple(f"{each}@".encode() for each in _FILE["roles"]["local_parts"])
-"""A recipient that begins with one of these is a role address."""
+"""Prefixes that mark a recipient as a role address."""
 _PROVIDER_NAMES: Final = tuple(f".{name}" for each in _FILE["providers"].values() for name in each["names"])
-"""A client whose verified name ends with one of these belongs to a large provider."""
+"""Suffixes of the verified client names that belong to large providers."""
 PROVIDER_DOMAINS: Final[tuple[str, ...]] = tuple(name for each in _FILE["providers"].values() for name in each["spf"])
-"""Domains whose SPF records have the providers' address ranges."""
+"""Domains whose SPF records list the providers' address ranges."""
 _PROVIDER_RECORDS: Final = tuple(f".{each}" for each in PROVIDER_DOMAINS)
 
 
@@ -50,12 +50,12 @@ def is_provider(client_name: str | None) -> bool:
 
 
 def is_provider_record(domain: str) -> bool:
-    """Return True if a provider publishes the SPF record of this name."""
+    """Return True if the SPF record at this domain is published by a large provider."""
     return f".{domain}".endswith(_PROVIDER_RECORDS)
 
 
 def suspicion(client_name: str | None, client: str) -> str:
-    """Return why a client is suspicious, or an empty text if it has the name of a mail server."""
+    """Return why a client is suspicious, or an empty string if its name looks like a mail server's."""
     if not client_name or client_name == "unknown":
         return NO_NAME
     return GENERIC_NAME if is_generic_name(client_name, client) else ""

@@ -1,7 +1,8 @@
-"""Keeps the addresses of the other members, whose mail is not greylisted.
+"""Tracks the addresses of the other members, whose mail is not greylisted.
 
-A backup MX relays mail that has waited there already. Deferring it again would stop no spam, since a member retries.
-An arbiter relays no mail. Only its hello tells it apart, so a member counts once it has been linked with this node.
+A backup MX relays mail that has already waited there. Deferring it again would stop no spam, since a member retries. An
+arbiter relays no mail, but only its hello message identifies it, so a member counts only once it has connected to this
+node.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from raftcluster.internal.background import Background
 from raftcluster.transport import sockets
 
 LOOK_UP_SECONDS: Final = 300.0
-"""The members' names are looked up this often, and after each change of the members."""
+"""Interval at which the members' host names are resolved. They are also resolved after each membership change."""
 RETRY_SECONDS: Final = 1.0
-"""The node looks this often for the first link with a member."""
+"""Polling interval while waiting for the first link with a member."""
 
 
 class MemberAddressWatcher(Background):
-    """Looks the members' hosts up on a thread of its own, and passes their addresses to `on_change`."""
+    """Resolves the members' host names on a background thread, and passes their addresses to `on_change`."""
 
     def __init__(self, context: NodeContext, on_change: Callable[[frozenset[str]], None]) -> None:
         super().__init__("member-addresses", postpone_seconds=RETRY_SECONDS, close_seconds=1.0)
@@ -30,8 +31,8 @@ class MemberAddressWatcher(Background):
         self._on_change = on_change
         self._known: dict[str, list[str]] = {}
         self._look_up_at = 0.0
+        # By id, for each member that has connected: True unless it is an arbiter.
         self._is_mail_host: dict[str, bool] = {}
-        """For the id of each member that has been linked, whether it is no arbiter."""
         context.host.on_apply("cluster", lambda index: self.wake())
 
     def _step(self) -> float:

@@ -1,8 +1,7 @@
 """The address ranges of the providers in `exemptions.toml`.
 
-They are fetched from the providers' SPF records, and kept in the lists as one file.
-
-With them a provider's host is exempt whatever its name and its sender, and while DNS is silent.
+The ranges are fetched from the providers' SPF records, and stored in the lists as one file. They make a provider's host
+exempt regardless of its name and sender, and even while DNS is down.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ def renew(lists: GreylistLists, lookups: Lookups, author: str, reason: str) -> d
 
 
 def drop(lists: GreylistLists, author: str, reason: str) -> None:
-    """Remove the ranges, if there are any."""
+    """Remove the provider ranges from the lists, if present."""
     if any(each["name"] == FILE for each in lists.files()):
         lists.drop(FILE, author=author, reason=reason)
 

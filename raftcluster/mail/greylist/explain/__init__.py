@@ -1,5 +1,5 @@
-"""`Greylist.explain`, which tells the verdict that a mail would get. Begin with `explainer`.
+"""`Greylist.explain`, which reports the verdict that a mail would get. Start with `explainer`.
 
-The mail takes the stages of a check in a `dry_run`. In the third stage, `explanation` reads the records where a check
-would change them.
+The mail goes through the stages of a check in a `dry_run`. In the third stage, `explanation` only reads the records
+that a check would change.
 """

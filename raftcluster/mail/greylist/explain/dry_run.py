@@ -1,4 +1,4 @@
-"""Takes a mail through the stages of a check without recording it, so that `explain` needs no rules of its own."""
+"""Runs a mail through the stages of a check without recording it, so that `explain` needs no rules of its own."""
 
 from __future__ import annotations
 
@@ -27,22 +27,22 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 
 class DryRun:
-    """Is stage 3 for one check, and reads the records where the `Decider` would change them."""
+    """A read-only stand-in for stage 3 of one check: it reads the records that the `Decider` would change."""
 
     def __init__(
         self, screen: Screen, packer: Packer, dns: DnsChecks | None, read: Callable[[CheckRequest], dict[str, Value]]
     ) -> None:
-        """`read` returns what the records say about a request, as `explanation.explain` does."""
+        """Set up the pipeline. `read` explains a request from the records, as `explanation.explain` does."""
         self._packer = packer
         self._read = read
+        # Steps to run on the caller's thread, because DNS answers arrive on a thread that must not block on a read.
         self._steps: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        """DNS answers on a thread that must not wait for a read, so the caller's thread takes these steps."""
         self._explained: list[tuple[Verdict, dict[str, Value]]] = []
         self._was_conditional = False
         self.facts: list[DnsFacts] = []
-        """These are the answers of DNS that the check has used."""
+        """The DNS answers that the check used."""
         self.is_exempt_at_once = False
-        """True if stage 1 has exempted the mail without a condition."""
+        """Whether stage 1 exempted the mail unconditionally."""
         self._pipeline = Pipeline(screen, packer, self, dns, self.facts.append)
 
     def run(self, current: SettingsRevision, mail: Mail) -> dict[str, Value] | str:
@@ -68,7 +68,7 @@ class DryRun:
         return next((explanation for given, explanation in self._explained if given is answer), answer.reason)
 
     def objection(self) -> str:
-        """Return why DNS has kept the mail from passing at once, or an empty string."""
+        """Return the DNS finding that kept the mail from passing without a wait, or an empty string."""
         if self._was_conditional or any(verdict.reason == CORRESPONDENT for verdict, _ in self._explained):
             return next(filter(None, map(objection, self.facts)), "")
         return ""

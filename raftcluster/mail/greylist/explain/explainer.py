@@ -1,4 +1,4 @@
-"""Answers `Greylist.explain`: it makes a dry run, and adds to its verdict what the lists and DNS have said."""
+"""Implements `Greylist.explain`: a dry run, whose verdict is annotated with the results of the lists and DNS."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.verdicts import Verdicts
 
 _ELECTION_SECONDS: Final = 1.0
-"""Maximum wait for an election in progress. It is half of a call's default deadline, so callers do not time out."""
+"""Maximum wait for an election in progress. Half of a call's default deadline, so that callers do not time out."""
 _POLL_SECONDS: Final = 0.01
 
 
 @dataclass(frozen=True, kw_only=True)
 class Explainer:
-    """Explains verdicts with the same parts that make a node's checks. Any thread may call it."""
+    """Explains verdicts using the same components as the node's real checks. May be called from any thread."""
 
     host: Host
     gate: FeatureGate
@@ -56,7 +56,7 @@ class Explainer:
     local: LocalDecisions | None
     clock: LocalClock
     troubles: Callable[[], Mapping[str, str]]
-    """Returns the texts of the alarms about DNS."""
+    """Callback that returns the messages of the active DNS alarms."""
     outage: Callable[[], Outage | None]
 
     def explain(self, mail: Mail, consistency: Consistency) -> dict[str, Value]:
@@ -103,7 +103,7 @@ class Explainer:
         return True
 
     def _facts_behind(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
-        """Return what DNS says about a deferred mail whose check needs no look-up, because its SPF result is known."""
+        """Return the DNS facts for a deferred mail whose check needed no lookup because its SPF result was known."""
         if self.dns is None or not explanation["seconds_left"]:
             return DnsFacts()
         question = self.dns.question_after_deferral(settings, mail)

@@ -1,4 +1,4 @@
-"""The explanation of a verdict, read from the tables."""
+"""Builds the explanation of a verdict from the tables."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ _EXEMPTIONS: Final = {
 
 
 def as_exempt(explanation: dict[str, Value], reason: str) -> dict[str, Value]:
-    """Return the explanation for a mail that is exempt for this reason, whatever its records say."""
+    """Rewrite an explanation for a mail that is exempt for `reason`, regardless of its records."""
     verdict = {"action": PASS, "rule": reason, "text": f"no wait: {_EXEMPTIONS[reason]}", "seconds_left": 0}
     return {**explanation, **verdict, "passes_at_ms": explanation["cluster_time_ms"]}
 
 
 def as_undecided(explanation: dict[str, Value], settings: Settings) -> dict[str, Value]:
-    """Return the explanation for a mail that the cluster cannot decide, given the one that its records would give."""
-    if explanation["rule"] == INHERITED.reason:  # Each node looks these records up by itself.
+    """Rewrite a record-based explanation for a mail that the cluster cannot decide."""
+    if explanation["rule"] == INHERITED.reason:  # Each node looks up these records locally.
         return explanation
     verdict = undecided(settings.without_cluster(), Unavailable.code, settings.delay, settings.text, b"")
     by_records = f"{explanation['action']} ({explanation['rule']}: {explanation['text']})"
@@ -53,8 +53,8 @@ def as_undecided(explanation: dict[str, Value], settings: Settings) -> dict[str,
 def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is_alone: bool) -> dict[str, Value]:
     """Explain the verdict that the records give a request at `now`. Call this inside a `Host.query`.
 
-    `is_alone` is True if the node decides without the cluster, and `own` then has its own records. In the result, keys
-    that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
+    `is_alone` is True if the node decides without the cluster, in which case `own` holds its local records. In the
+    result, keys that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.
     """
     current = request.current
     settings = current.settings
@@ -67,7 +67,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
     is_allowed = known is not None and known.is_allowed(now, settings.auto_allow)
     first, expires, passed, kind = standing_of(record, related, now, request.waits)
     action, _, _, before, left, delayed = decide(first, expires, passed, now, request.waits, not request.sender)
-    if kind in (ATTEMPT, FORMER):  # The record that decides is another triplet's.
+    if kind in (ATTEMPT, FORMER):  # The deciding record belongs to another triplet.
         record = next(
             each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
         )

@@ -1,8 +1,8 @@
-"""Keys and values of Berkeley DB files, and of the text that `db_dump` makes of them.
+"""Reads keys and values from Berkeley DB files, and from the output of `db_dump`.
 
-A running postgrey has its newest records only in memory and in its transaction logs, and takes no locks. So the files
-are copied in the order of a hot backup, and the copy is recovered. Perl's binding of Berkeley DB does that, because it
-is installed wherever postgrey runs, in the version that wrote the logs.
+A running postgrey keeps its newest records only in memory and in its transaction logs, and takes no locks. The files
+are therefore copied in hot-backup order, and recovery is run on the copy. Perl's Berkeley DB binding does the recovery,
+because it is installed wherever postgrey runs, in the version that wrote the logs.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftcluster.internal.file_status import is_file
 from raftcluster.mail.greylist.importers.sources import output_of, text_lines
 
 _MAGIC: Final = bytes.fromhex("00053162")
-"""This number marks a B-tree file, which has it in the byte order of the host that wrote it."""
+"""Magic number of a B-tree file, which stores it in the byte order of the host that wrote it."""
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-9a-f]{2})")
 _DUMP: Final = (
     "\n"
@@ -51,7 +51,7 @@ def is_database(path: Path) -> bool:
 
 
 def to_dump(files: list[Path]) -> Iterator[str]:
-    """Yield the lines of the dump of databases in one directory, which is only read. Raises `OSError`, `Rejected`."""
+    """Dump databases from one directory, without modifying it, and yield the lines. Raises `OSError` or `Rejected`."""
     with TemporaryDirectory(prefix="raftcluster-") as copy:
         for file in files:
             shutil.copyfile(file, Path(copy, file.name))
@@ -59,7 +59,7 @@ def to_dump(files: list[Path]) -> Iterator[str]:
             shutil.copyfile(file, Path(copy, file.name))
         identity = {}
         if os.geteuid() == 0:
-            # Recovery writes to the files that the logs name, so it gets only the rights of their owner.
+            # Recovery writes to the files that the logs name, so it runs with only their owner's privileges.
             owner = files[0].stat()
             identity = {"user": owner.st_uid, "group": owner.st_gid, "extra_groups": []}
             for file in (*Path(copy).iterdir(), Path(copy)):
@@ -85,7 +85,7 @@ def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterato
                 is_data = line == "HEADER=END"
         elif key is None:
             key = line[1:]
-        elif line != whole:  # A value without a line end may be cut.
+        elif line != whole:  # A value without a trailing newline may be truncated.
             try:
                 yield decode(key), decode(line[1:])
             except ValueError:

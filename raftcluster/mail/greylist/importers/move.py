@@ -1,7 +1,7 @@
-"""Moves in from another greylister.
+"""Runs the migration from another greylister.
 
-The move reads everything first. It then changes the settings, merges the records, and imports the lists. Each step may
-be repeated.
+The migration first reads everything. It then changes the settings, merges the records, and imports the lists. Each step
+is safe to repeat.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
 _MOVE_SHARE: Final = 0.4
-"""The commands of a move take this share of the time, so that most checks are not held up."""
+"""Fraction of the time that the migration's commands may use, so that most checks are not delayed."""
 _LONGEST_REST_SECONDS: Final = 0.15
-"""No rest is longer than this, because a slower command has mostly waited for the network or the disk."""
+"""Maximum pause between commands. A slower command spent most of its time waiting for the network or the disk."""
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
@@ -50,9 +50,9 @@ def move_in(
     author: str = "",
     reason: str = "",
 ) -> dict[str, Value]:
-    """Take over the records, whitelists and options of the greylister that was used before.
+    """Import the records, whitelists and options of the previous greylister.
 
-    The call may be made from any thread, and waits until all is imported. It only reads the predecessor's files.
+    May be called from any thread, and blocks until everything is imported. The predecessor's files are only read.
 
     Args:
         greylist: The greylist of a node or of a worker.
@@ -60,18 +60,18 @@ def move_in(
         *sources: The predecessor's databases or dumps, or the CSV files. The default is the database of its
             installation on this host.
         config: The predecessor's configuration. The default is that of its installation on this host.
-        keep_settings: If true, the predecessor's options are not taken over as settings.
-        dry_run: If true, the result is worked out, and nothing is changed.
-        restriction: The restriction with which Postfix asks this cluster, `Service.postfix_line`. If it is given,
+        keep_settings: If true, the predecessor's options are not imported as settings.
+        dry_run: If true, compute the result without changing anything.
+        restriction: The restriction with which Postfix queries this cluster, `Service.postfix_line`. If it is given,
             `main_cf` in the result has the lines that Postfix's main.cf needs.
-        author, reason: By whom and why the changes are made. Both are kept in the audit trail.
+        author, reason: Who makes the changes, and why. Both are kept in the audit trail.
 
     Returns:
-        A dictionary that reports what was taken and what was left out. docs/mail/moving-in.md explains its keys.
+        A dictionary that reports what was imported and what was skipped. docs/mail/moving-in.md explains its keys.
 
     Raises:
         Rejected: The predecessor is unknown, or a source cannot be read. Nothing was changed.
-        Unavailable, OutcomeUnknown: The move was interrupted. It may be repeated.
+        Unavailable, OutcomeUnknown: The migration was interrupted. It is safe to retry.
     """
     found = _read(predecessor, [os.fspath(each) for each in sources], None if config is None else Path(config))
     move = _Move(greylist, found, dry_run, {"author": author, "reason": reason or f"moved in from {predecessor}"})
@@ -155,7 +155,7 @@ def _file_errors() -> Iterator[None]:
 
 
 def _put_and_rest(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
-    """Make the call, then leave the nodes to their checks for a while."""
+    """Call `put`, then pause so that the nodes have time for their checks."""
     start = time.monotonic()
     counts = put(*arguments)
     time.sleep(rest_after(time.monotonic() - start, _MOVE_SHARE, _LONGEST_REST_SECONDS))
@@ -163,7 +163,7 @@ def _put_and_rest(put: Callable[..., list[int]], *arguments: Value) -> list[int]
 
 
 class _Move:
-    """Makes the changes in the cluster. A setting or list file that is rejected is skipped, and the move goes on."""
+    """Applies a migration's changes to the cluster. A rejected setting or list file is skipped, and is not fatal."""
 
     def __init__(self, greylist: Any, found: Inventory, dry_run: bool, origin: dict[str, str]) -> None:
         self._greylist = greylist
@@ -176,10 +176,13 @@ class _Move:
             if isinstance(present, Mapping)
             else present
         )
-        """The cluster's settings after the changes so far. In a dry run, they are what those changes would give."""
+        """The cluster's settings after the changes so far. In a dry run, what those changes would produce."""
 
     def take_settings(self) -> None:
-        """Take the operator's choices, and a longer life in any case: known senders would be dropped without it."""
+        """Apply the settings that the operator chose in the previous greylister.
+
+        A longer `life` is applied even if it was only a default, because known senders would otherwise be dropped.
+        """
         wanted = dict(self._found.settings)
         if self._found.defaults.get("life", 0) > self.settings.life:
             wanted.setdefault("life", self._found.defaults["life"])
@@ -193,7 +196,7 @@ class _Move:
                     self._found.skip(f"setting {name}={wanted[name]}", error)
 
     def take_schemes(self, rows: InventoryRows, now: int) -> None:
-        """Have checks look up the predecessor's keys until the last record has expired."""
+        """Configure checks to look up the previous greylister's keys until its last record expires."""
         if not rows.schemes or not (rows.triplets or rows.inherited):
             return
         schemes = {scheme: until for scheme, until in from_setting(self.settings.inherited).items() if until > now}
@@ -205,10 +208,10 @@ class _Move:
             rows.drop_inherited()
 
     def take_records(self, rows: InventoryRows, description: str) -> int:
-        """Merge the records and clients. Return how many were left out because the cluster has forgotten them."""
+        """Merge the records and clients. Return how many were skipped because the cluster had forgotten them."""
         api = self._greylist.records
         why = [description, self._origin["author"], self._origin["reason"]]
-        # Neighbouring keys share pages of the table, and neighbouring times share rows of the expiry index.
+        # Neighboring keys share pages of the table, and neighboring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
         forgotten = put_all(chain.from_iterable(records), partial(_put_and_rest, api.put), why)["forgotten"]
         clients = rows.clients.rows()

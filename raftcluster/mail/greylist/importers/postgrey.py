@@ -1,4 +1,4 @@
-"""postgrey's databases and whitelists.
+"""Importer for postgrey's databases and whitelists.
 
     postgrey.db           network/sender/recipient -> first,last      it has passed if the two are a delay apart
     postgrey_clients.db   address -> passes,last
@@ -25,11 +25,11 @@ _TRIPLET: Final = re.compile(rb"([0-9a-f.:]+)(/32|/128)?/(|[^@]*@[^/]*|[^/]*)/(.
 _VALUE: Final = re.compile(rb"(\d{1,11}),(\d{1,11})(?:,.*)?")
 _HASH: Final = re.compile(rb"[0-9a-f]{40}")
 _PASSES_MAX: Final = 10**8
-"""From this value on, the first number of a row is a time and not a count of passes."""
+"""Threshold from which the first number of a row is a timestamp rather than a count of passes."""
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:
-    """Read database directories, database files or their dumps."""
+    """Read postgrey's database directories, database files or dumps into an inventory."""
     found = Inventory()
     paths = [Path(each) for each in sources]
     options = postgrey_options.find(paths[0] if paths else None, config, found)
@@ -106,9 +106,9 @@ def _take_client(key: bytes, passes: int, last: int, found: Inventory) -> None:
 
 
 def _whitelists(named: list[str], about: str, near: list[Path]) -> list[Path]:
-    """Return the whitelists that the options name, or else the usual ones.
+    """Return the whitelists that the options specify, or else the default ones.
 
-    A copy in one of the directories `near` serves for a file that is on another host, or that this user cannot reach.
+    A copy in one of the directories `near` is used for a file that is on another host, or that this user cannot access.
     """
     if named:
         return [

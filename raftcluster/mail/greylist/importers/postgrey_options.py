@@ -1,4 +1,4 @@
-"""postgrey's command line: where it is found, and the settings that correspond to it."""
+"""Finds postgrey's command-line options, and translates them to greylist settings."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftcluster.mail.postgrey_process import Options, parse_options, running_po
 
 ETC: Final = Path("/etc")
 _DIRECTORIES: Final = (Path("/var/lib/postgrey"), Path("/var/spool/postfix/postgrey"))
-"""postgrey keeps its databases in the first directory on Debian, and in the second elsewhere."""
+"""postgrey's default database directories: the first on Debian, and the second elsewhere."""
 _VARIABLES: Final = {
     "POSTGREY_TEXT": "greylist-text",
     "POSTGREY_DELAY": "delay",
@@ -51,12 +51,12 @@ def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
 
 
 def directory_of(options: Options) -> Path:
-    """Return the directory of the databases."""
+    """Return postgrey's database directory under these options."""
     return Path(options["dbdir"][-1]) if "dbdir" in options else next(filter(exists, _DIRECTORIES), _DIRECTORIES[0])
 
 
 def translate(options: Options, found: Inventory) -> None:
-    """Add the settings for these options to the inventory, and note the options that have no equivalent."""
+    """Add the settings for these options to the inventory, and record the options that have no equivalent."""
     found.defaults = {
         "delay": 300,
         "window": 2 * DAY,
@@ -77,7 +77,7 @@ def translate(options: Options, found: Inventory) -> None:
 
 
 def _from_file(path: Path) -> Options:
-    """Return the options in a file of shell variables, a systemd unit, or a file with the command line alone."""
+    """Return the options in a file of shell variables, a systemd unit, or a file with just the command line."""
     try:
         words = shlex.split(read_options(path).replace("\\\n", " "), comments=True)
     except ValueError as error:
@@ -91,7 +91,7 @@ def _from_file(path: Path) -> Options:
             variables[name] = assignment[2]
         elif not re.fullmatch(r"export|\[\w+\]", text):
             variables[name] = f"{variables.get(name, '')} {text}"
-    # Such a file names both a port and a socket, and the type chooses between them.
+    # Such a file specifies both a port and a socket, and POSTGREY_TYPE selects one.
     if variables.get("POSTGREY_TYPE", "").strip() in ("unix", "inet"):
         variables.pop("POSTGREY_PORT" if "unix" in variables["POSTGREY_TYPE"] else "POSTGREY_SOCKET", None)
     options: Options = {}
@@ -104,13 +104,13 @@ def _from_file(path: Path) -> Options:
 def _text(value: str) -> dict[str, Value]:
     """Return the setting `text` for postgrey's reply, without its status code.
 
-    A reply that links to postgrey's help page is not taken, because it is Debian's choice and not the operator's.
+    A reply that links to postgrey's help page is not imported, because it is Debian's choice and not the operator's.
     """
     return {"text": re.sub(r"^4\.\d+\.\d+ +", "", value)} if value and "postgrey.schweikert.ch" not in value else {}
 
 
 def _header(value: str) -> dict[str, Value]:
-    """Return the header's text, without the version and the date."""
+    """Return the setting `header` for postgrey's header, without the version and the date."""
     name, _, text = value.partition(":")
     if name.lower() != "x-greylist":
         raise ValueError(name)

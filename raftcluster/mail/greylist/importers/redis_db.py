@@ -1,4 +1,4 @@
-"""The strings of a Redis or Valkey database: from its file (RDB), or from the server through `redis-cli`."""
+"""Reads the string values of a Redis or Valkey database, from its RDB file or from the server via `redis-cli`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.importers.sources import BLOCK_BYTES, output_of
 
 Item = tuple[bytes, bytes, float | None]
-"""An item has a key, its value, and the Unix time at which it expires, or None."""
+"""A key, its value, and the Unix time at which it expires, or None."""
 
 _STRING = 0
 _EXPIRY_MS = 0xFC
@@ -39,18 +39,18 @@ _SKIPPED: Final = {
     0xFB: "nn",  # sizes of a database
     0xFE: "n",  # number of a database
 }
-"""The layout of each type of item in a dump.
+"""The layout of each item type in a dump, for skipping over it.
 
-`s` is a string, `n` is a number, and a digit is so many bytes. Brackets stand for a count, followed by as many
-repetitions of their content. `m` stands for a module's fields, each after its type, up to the type 0.
+`s` is a string, `n` is a number, and a digit is that many bytes. Parentheses stand for a count, followed by that many
+repetitions of their content. `m` stands for a module's fields, each preceded by its type, and terminated by type 0.
 """
 _MODULE_FIELDS: Final = {1: "n", 2: "n", 3: "4", 4: "8", 5: "s"}
 _SERVER_KEYS: Final = 20_000
-"""One run of `redis-cli` asks for this many keys."""
+"""Number of keys that one run of `redis-cli` fetches."""
 
 
 def from_file(content: IO[bytes]) -> Iterator[Item]:
-    """Yield the strings of all databases. Raises `ValueError` where the rest cannot be read."""
+    """Yield the string items of all databases in an RDB file. Raises `ValueError` if the rest cannot be read."""
     file = _Reader(content)
     file.take(9)  # Skip the name and the version of the format.
     expires = None
@@ -70,7 +70,10 @@ def from_file(content: IO[bytes]) -> Iterator[Item]:
 
 
 def from_server(address: str, pattern: str) -> Iterator[Item]:
-    """Yield the numbers whose keys match, at `redis://HOST:PORT/DB` or the path of a socket. Raises `Rejected`."""
+    """Yield the items whose keys match `pattern`, assuming that their values are numbers.
+
+    `address` is `redis://HOST:PORT/DB` or the path of a socket. Raises `Rejected` if the server cannot be read.
+    """
     if "@" in address and "://" in address:
         raise Rejected(
             "other users can see a password in a command line",
@@ -98,13 +101,13 @@ def from_server(address: str, pattern: str) -> Iterator[Item]:
 
 
 class _Reader:
-    """Reads an RDB file from front to back. It raises `ValueError` if the file ends too early."""
+    """Sequential reader for an RDB file. Raises `ValueError` if the file is truncated."""
 
     def __init__(self, content: IO[bytes]) -> None:
         self._content = content
 
     def take(self, count: int) -> bytes:
-        """Return the next bytes. The result is empty if they are more than a block, which no key or time is."""
+        """Consume `count` bytes and return them, or empty bytes if they exceed a block, as no key or time does."""
         taken = b""
         for left in range(count, 0, -BLOCK_BYTES):
             if len(taken := self._content.read(min(left, BLOCK_BYTES))) < min(left, BLOCK_BYTES):
@@ -122,7 +125,7 @@ class _Reader:
         return int.from_bytes(self.take(4 if first == 0x80 else 8), "big")
 
     def string(self) -> bytes:
-        """Return a string. The result is empty if it is compressed, which neither a hash nor a time can be."""
+        """Read a string. Return empty bytes if it is compressed, which is never the case for a hash or a time."""
         first = self.take(1)[0]
         if first < 0xC0:
             return self.take(self._number_from(first))

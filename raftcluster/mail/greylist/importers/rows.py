@@ -1,7 +1,7 @@
-"""Turns an inventory, which is what was read from the previous greylister, into rows of the greylist's tables.
+"""Converts an inventory, the data read from the previous greylister, into rows of the greylist's tables.
 
-Several records of the predecessor may get the same key here, for example if their clients are in one network. Their
-rows are then joined into one. There may be millions of rows, so they wait in temporary files and not in memory.
+Several of its records may map to the same key here, for example if their clients are in one network. Their rows are
+then joined into one. There may be millions of rows, so they are buffered in temporary files rather than in memory.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from raftcluster.mail.greylist.machine.rules import key_of, network_of, normal_r
 from raftcluster.mail.greylist.machine.settings import Settings
 
 _PARTITION_COUNT: Final = 16
-"""The rows of a table are spread over this many temporary files. Keys are hashes, so the files fill evenly."""
+"""Number of temporary files for the rows of one table. Keys are hashes, so the files fill evenly."""
 _NORMAL_FORM_CACHE_SIZE: Final = 32_768
-"""The normal forms of this many networks, and of as many recipients, are cached."""
+"""Capacity of each of the two caches of normal forms, for networks and for recipients."""
 
 
 class SpooledRows:
@@ -32,7 +32,7 @@ class SpooledRows:
     """
 
     def __init__(self, join: Callable[[bytes, bytes], bytes]) -> None:
-        """The function `join` makes one row out of two that have the same key."""
+        """Create an empty table. `join` merges two rows that have the same key."""
         self._join = join
         self._partitions = [Spool[tuple[bytes, bytes]]() for _ in range(_PARTITION_COUNT)]
 
@@ -60,27 +60,27 @@ class SpooledRows:
 
 
 class InventoryRows:
-    """Holds the rows for those records of an inventory that, under `settings`, are alive at the cluster time `now`.
+    """The table rows for the records of an inventory that are unexpired at cluster time `now`, under `settings`.
 
-    Invalid records are noted in the inventory as skipped.
+    Invalid records are marked as skipped in the inventory.
     """
 
     def __init__(self, inventory: Inventory, predecessor: str, settings: Settings, now: int) -> None:
         self._settings = settings
         self._waits = settings.waits()
         self._now = now
+        # A record counts attempts per node. In an imported record, the previous greylister stands in for a node.
         self._predecessor_label = node_label(predecessor)
-        """A record counts attempts for each node. In an imported one, the predecessor takes the place of a node."""
         self.triplets = SpooledRows(_join_records)
         self.inherited = SpooledRows(_join_records)
-        """These records keep the predecessor's keys, because they are hashes or lack a part of the triplet."""
+        """Records that keep the previous greylister's keys, because they are hashes or lack a part of the triplet."""
         self.clients = SpooledRows(_join_clients)
         self.end = 0
-        """At this time, the last of the triplets and inherited records expires."""
+        """The time at which the last of the triplets and inherited records expires."""
         self.expired = 0
-        """This many records and clients were left out because they have expired."""
+        """The number of records and clients that were skipped because they had expired."""
         self.schemes: set[KeyScheme] = set()
-        """A check has to look a mail up under these key schemes, too, or it would not find some of the records."""
+        """Additional key schemes that checks must use in order to find all of the records."""
 
         self._add_triplets(inventory)
         for key, history in inventory.inherited:
@@ -89,11 +89,11 @@ class InventoryRows:
         self._add_predecessor_scheme(inventory)
 
     def drop_inherited(self) -> None:
-        """Leave the inherited records out. No check would find them if the cluster has refused their scheme."""
+        """Discard the inherited records. No check could find them if the cluster rejected their scheme."""
         self.inherited = SpooledRows(_join_records)
 
     def _add_triplets(self, inventory: Inventory) -> None:
-        """Add each triplet in the normal form, and so under the key, that a check of the same mail would give it."""
+        """Add each triplet in normal form, so that it has the key that a check of the same mail would use."""
         cached_network = lru_cache(_NORMAL_FORM_CACHE_SIZE)(self._network)
         cached_recipient = lru_cache(_NORMAL_FORM_CACHE_SIZE)(normal_recipient)
         for client, sender, recipient, history in inventory.triplets:
@@ -106,18 +106,18 @@ class InventoryRows:
                 inventory.skip_row(description, error)
 
     def _add_clients(self, inventory: Inventory) -> None:
-        """Add the passes that the predecessor has counted for each client."""
+        """Add the passes that the previous greylister counted for each client."""
         for client, passes, is_exempt, last_pass in inventory.clients:
             try:
                 if is_exempt:
-                    # The client stays exempt even if the cluster demands more passes than the predecessor did.
+                    # The client stays exempt even if the cluster requires more passes than the predecessor did.
                     passes = max(passes, self._settings.auto_allow)
                 self._add_client(client, passes, self._cluster_time(last_pass))
             except ROW_ERRORS as error:
                 inventory.skip_row(client, error)
 
     def _add_predecessor_scheme(self, inventory: Inventory) -> None:
-        """Note how the predecessor has made its keys, if checks need that to find its records."""
+        """Add the previous greylister's key scheme to `schemes`, if checks need it to find the records."""
         scheme = inventory.scheme
         if scheme is None:
             return
@@ -150,8 +150,8 @@ class InventoryRows:
         else:
             prefix4 = min(prefix4, int(length_text))
         if (prefix4, prefix6) != (self._settings.network4, self._settings.network6):
-            # It is not known from where in this wider network the mail came. So the record keeps the whole network,
-            # and checks have to look for triplets with that prefix length, too.
+            # The mail could have come from anywhere in this wider network. The record therefore keeps the whole
+            # network, and checks also have to look for triplets with that prefix length.
             self.schemes.add(KeyScheme("triplet", prefix4, prefix6))
         return network_of(address, prefix4, prefix6)
 
@@ -167,7 +167,7 @@ class InventoryRows:
         if expires <= self._now:
             self.expired += 1
             return
-        # The inventory has no numbers of attempts, so the record counts one deferral, and one pass if it has passed.
+        # The inventory has no attempt counts, so the record counts one deferral, and one pass if it passed.
         counters = ((self._predecessor_label, 1, int(has_passed)),)
         records.add(key, Record(first, last, expires, has_passed, counters, triplet).pack())
         self.end = max(self.end, expires)
@@ -184,7 +184,7 @@ class InventoryRows:
             last=last_pass,
             expires=expires,
             counted=last_pass,
-            sequence=last_pass,  # The merge takes this as the time since which the client has been counted.
+            sequence=last_pass,  # The merge reads this as the time at which counting started.
             passes=min(passes, PASSES_MAX),
             served=0,
             network=b"" if self._settings.privacy else network,
@@ -197,10 +197,10 @@ class InventoryRows:
 
 
 def _join_records(one: bytes, other: bytes) -> bytes:
-    """Make one row out of two rows of the same triplet."""
+    """Merge two rows of the same triplet."""
     return join(Record.unpack(one), Record.unpack(other)).pack()
 
 
 def _join_clients(one: bytes, other: bytes) -> bytes:
-    """Make one row out of two rows of the same client."""
+    """Merge two rows of the same client."""
     return clients.join(ClientRecord.unpack(one), ClientRecord.unpack(other)).pack()

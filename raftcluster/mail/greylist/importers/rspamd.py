@@ -1,7 +1,7 @@
-"""The keys, configuration and whitelists of rspamd's module `greylist`.
+"""Importer for the keys, configuration and whitelists of rspamd's `greylist` module.
 
-A key is a prefix, `m` and a hash of the envelope, or `b` and a hash of the body; its value is the time of the first
-attempt. Each pass renews its expiry, which is the only sign of a pass.
+A key is a prefix followed by either `m` and a hash of the envelope, or `b` and a hash of the body. Its value is the
+time of the first attempt. Each pass renews the key's expiry, which is the only evidence of a pass.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _DOMAINS: Final = "greylist-whitelist-domains.inc"
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:
-    """Read Redis files or servers."""
+    """Read rspamd's keys from Redis files or servers into an inventory."""
     found = Inventory(defaults={"delay": 5 * MINUTE})
     options = _configure(config, found)
     prefix = options.get("key_prefix", "rg") + "m"
@@ -70,7 +70,7 @@ def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
         options |= {name: "".join(values) for name, *values in _OPTION.findall(read_options(path)) if name}
     if "timeout" in options:
         found.settings["delay"] = _number(options, "timeout", 0)
-    if "expire" in options:  # It counts as a default, because a short one would drop senders that the cluster knows.
+    if "expire" in options:  # Treated as a default, because a short value would drop senders that the cluster knows.
         found.defaults["life"] = _number(options, "expire", 0)
     if "message" in options:
         found.settings["text"] = options["message"]

@@ -1,4 +1,4 @@
-"""Reading a predecessor's files block by block and within limits, and running its tools."""
+"""Helpers that stream a previous greylister's files within size limits, and run its tools."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ from raftcluster.internal.arguments import to_text, wide_encoding
 from raftcluster.internal.limits import MIB
 
 MOVE_IN_BYTES: Final = 1_024 * MIB
-"""A source may be this large after decompression, which is five million triplets in the longest format."""
+"""Maximum size of a source after decompression: five million triplets in the most verbose format."""
 MOVE_IN_LINES: Final = 20_000_000
-"""A source may have this many lines. Each takes microseconds, so more are refused before any is parsed."""
+"""Maximum number of lines in a source. Each takes microseconds to parse, so more are rejected up front."""
 MOVE_IN_LINE_BYTES: Final = 17 * MIB
-"""A line of a source may be this long. mysqldump writes lines of up to 16 MiB."""
+"""Maximum length of a line in a source. mysqldump writes lines of up to 16 MiB."""
 MOVE_IN_OPTIONS_BYTES: Final = 1 * MIB
-"""A file with another greylister's options may be this large. It is read whole."""
+"""Maximum size of another greylister's configuration file, which is read into memory whole."""
 MOVE_IN_TOOL_SECONDS: Final = 300.0
-"""A tool that reads another greylister's database gets this long, which is enough for millions of records."""
+"""Timeout for a tool that reads another greylister's database. Enough for millions of records."""
 
 
 BLOCK_BYTES: Final = 64 * limits.KIB
 _DATABASES: Final = (b"REDIS", b"VALKEY", b"SQLite")
-"""A source that begins with one of these is binary, so the limit on the length of a line does not apply."""
+"""Magic prefixes of binary sources, to which the line length limit does not apply."""
 _COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
     b"\x1f\x8b": gzip.open,
     b"BZh": bz2.open,
@@ -44,9 +44,9 @@ _COMPRESSIONS: Final[dict[bytes, Callable[[IO[bytes]], Any]]] = {
 
 @contextmanager
 def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
-    """Yield the content of a file or pipe, decompressed and seekable. Raises `OSError`, `Rejected`.
+    """Open a file or pipe, and yield its content decompressed and seekable. Raises `OSError` or `Rejected`.
 
-    It is measured first, so that too much is refused in seconds, and not after minutes of parsing.
+    The size is checked first, so that an oversized source is rejected in seconds rather than after minutes of parsing.
     """
     if path.is_char_device() or path.is_block_device():
         raise Rejected(f"{path} is a device", subject=str(path), remedy="name a file")
@@ -71,7 +71,7 @@ def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
 
 
 def head_of(file: IO[bytes]) -> bytes:
-    """Return the first bytes of a file, which show its format. The file is at its beginning afterwards."""
+    """Return the first bytes of a file, which identify its format, and rewind the file."""
     file.seek(0)
     head = file.read(256)
     file.seek(0)
@@ -79,7 +79,7 @@ def head_of(file: IO[bytes]) -> bytes:
 
 
 def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
-    """Yield the text as `to_text` reads it, in blocks of whole lines. Raises `Rejected` for a line that is too long."""
+    """Yield the text, decoded by `to_text`, in blocks of whole lines. Raises `Rejected` for an overlong line."""
     blocks: Iterable[bytes] = iter(partial(file.read, BLOCK_BYTES), b"")
     if wide := wide_encoding(head_of(file)):
         blocks = (text.encode() for text in codecs.iterdecode(blocks, wide, "replace"))
@@ -96,7 +96,7 @@ def text_blocks(file: IO[bytes], path: Path) -> Iterator[str]:
 
 
 def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
-    """Yield the lines of `text_blocks`, each with its end if it has one."""
+    """Yield the lines of `text_blocks`, each with its newline if it has one."""
     for block in text_blocks(file, path):
         *lines, rest = block.split("\n")
         yield from (line + "\n" for line in lines)
@@ -105,7 +105,7 @@ def text_lines(file: IO[bytes], path: Path) -> Iterator[str]:
 
 
 def read_options(path: Path) -> str:
-    """Return the whole text of a configuration. Raises `OSError`, `Rejected`."""
+    """Return the whole text of a configuration file. Raises `OSError` or `Rejected`."""
     with opened(path, MOVE_IN_OPTIONS_BYTES) as file:
         return to_text(file.read())
 
@@ -140,7 +140,7 @@ def output_of(command: Sequence[str], subject: str, remedy: str, **options: Any)
 
 
 def _blocks_within_limits(path: Path, limit_bytes: int, file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the blocks of `file`. Raises `Rejected` beyond the limits."""
+    """Yield the blocks of `file`. Raises `Rejected` if it exceeds a limit on size, line count or line length."""
     size = 0
     lines = 0
     unended = 0

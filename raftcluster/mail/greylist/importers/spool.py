@@ -1,4 +1,4 @@
-"""Rows in a temporary file, so that the memory of a move does not grow with its size."""
+"""Buffers rows in a temporary file, so that the memory use of a migration does not grow with its size."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ _PART_BYTES: Final = 64 * limits.KIB
 
 
 class Spool(Generic[Row]):
-    """A list in a temporary file, to which tuples of plain values are appended and which is then iterated.
+    """An append-only list of tuples of plain values, backed by a temporary file.
 
-    The file has no name, and disappears with the object.
+    The file is anonymous, and disappears with the object.
     """
 
     def __init__(self) -> None:
         self._file: IO[bytes] | None = None
+        # The length of each part in the file.
         self._parts: list[int] = []
-        """The lengths of the parts in the file."""
         self._pending: list[bytes] = []
         self._size = 0
         self._count = 0

@@ -1,4 +1,4 @@
-"""The rows in the text of `mysqldump`, `pg_dump` and SQLite's `.dump`. No statement is executed."""
+"""Extracts rows from the output of `mysqldump`, `pg_dump` and SQLite's `.dump`. No statement is executed."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "
 _LINE: Final = re.compile(r"(\\\.)|(.*)\n")
 _UP_TO_END: Final = re.compile(r"(?=([^;]*))")
 _AHEAD: Final = 65_536
-"""The reader looks at least this many characters ahead. A longer value or definition may count as malformed."""
+"""Minimum lookahead, in characters. A longer value or definition may be treated as malformed."""
 
 
 class _Place:
-    """Reads a text that arrives in blocks of whole lines, and keeps only the part that lies ahead."""
+    """A cursor over text that arrives in blocks of whole lines. It discards what has been consumed."""
 
     def __init__(self, blocks: Iterable[str]) -> None:
         self._blocks = iter(blocks)
@@ -37,7 +37,7 @@ class _Place:
         return self._dropped + self._at
 
     def take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
-        """Pass over the pattern, if it is next."""
+        """Consume `pattern` and return the match, or return None if it does not match at the cursor."""
         while len(self._text) - self._at < _AHEAD and self._read():
             pass
         if found := pattern.match(self._text, self._at):
@@ -45,13 +45,13 @@ class _Place:
         return found
 
     def expect(self, pattern: re.Pattern[str]) -> re.Match[str]:
-        """Pass over the pattern, and raise `ValueError` if it is not next."""
+        """Consume `pattern`, or raise `ValueError` if it does not match at the cursor."""
         if (found := self.take(pattern)) is None:
             raise ValueError(self.offset)
         return found
 
     def find(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
-        """Go behind the next occurrence of a pattern that lies within a line."""
+        """Advance past the next occurrence of a single-line pattern, and return the match, if any."""
         while (found := pattern.search(self._text, self._at)) is None:
             self._at = len(self._text)
             if not self._read():
@@ -62,7 +62,7 @@ class _Place:
     def _read(self) -> bool:
         if (block := next(self._blocks, None)) is None:
             return False
-        passed = self._at - 1  # One character stays, by which `^` knows the beginning of a line.
+        passed = self._at - 1  # Keep one character, so that `^` can detect the start of a line.
         self._text = self._text[passed:] + block
         self._at = 1
         self._dropped = self._dropped + passed
@@ -96,7 +96,7 @@ def _copied(place: _Place) -> Iterator[list[str]]:
 
 
 def _inserted(place: _Place, is_mysql: bool) -> Iterator[list[str]]:
-    """Yield the rows after VALUES. Only in MySQL does a backslash escape."""
+    """Yield the rows after VALUES. Backslash is an escape character only in MySQL."""
     pattern = _MYSQL_VALUE if is_mysql else _STANDARD_VALUE
     while place.take(_ROW):
         values = []

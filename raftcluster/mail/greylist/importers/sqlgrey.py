@@ -1,7 +1,8 @@
-"""sqlgrey's tables, configuration and whitelists.
+"""Importer for sqlgrey's tables, configuration and whitelists.
 
-The table `connect` has the triplets that wait. For mail that has passed, sqlgrey keeps no recipient: `from_awl` has
-client and sender, and `domain_awl` has client and domain. The rows of these two become inherited records.
+The table `connect` holds the waiting triplets. For mail that has passed, sqlgrey stores no recipient: `from_awl` has
+the client and sender, and `domain_awl` has the client and domain. The rows of these two tables become inherited
+records.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _TABLES: Final = {
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:
-    """Read SQLite files or dumps."""
+    """Read sqlgrey's SQLite files or SQL dumps into an inventory."""
     found = Inventory(defaults={"delay": 5 * MINUTE, "window": DAY, "life": 60 * DAY, "network4": 24, "network6": 64})
     options = _configure(config or CONFIG, found) if config or exists(CONFIG) else {}
     found.port = re.split("[:/]", options.get("unix") or options.get("inet", "2501"))[-1]
@@ -100,7 +101,7 @@ def _configure(config: Path, found: Inventory) -> dict[str, str]:
     names = [f"clients_{kind}_whitelist{suffix}" for kind in ("ip", "fqdn") for suffix in ("", ".local")]
     directory = Path(options.get("conf_dir", config.parent))
     if not os.path.exists(directory) and any(exists(config.parent / name) for name in names):
-        directory = config.parent  # It has copies of files that are on another host, or that this user cannot reach.
+        directory = config.parent  # It has copies of files that are on another host, or that this user cannot access.
     found.lists = [(directory / name, "client") for name in names if exists(directory / name)]
     return options
 
@@ -158,9 +159,9 @@ def _take_choice(table: str, row: dict[str, str], method: str, found: Inventory)
 
 
 def _raw(text: str) -> bytes:
-    """Return the bytes of an address.
+    """Return the original bytes of an address.
 
-    sqlgrey's database drivers take UTF-8 for Latin-1, and encode it a second time.
+    sqlgrey's database drivers mistake UTF-8 for Latin-1, and encode it a second time.
     """
     with suppress(UnicodeError):
         text = text.encode("latin-1").decode()

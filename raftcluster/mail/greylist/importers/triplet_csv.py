@@ -1,7 +1,7 @@
-"""Triplets in a CSV file: client, sender, recipient, and optionally first, last, passed.
+"""Importer for triplets in a CSV file: client, sender, recipient, and optionally first, last, passed.
 
-A header line, which may follow a title, can give the columns another order and add other ones. A triplet without times
-counts as having passed just now.
+A header line, which may follow a title, can reorder the columns and add others. A triplet without times is treated as
+having just passed.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _TITLES: Final = {
     "last": "last lastseen lastms updated",
     "passed": "passed status state",
 }
-"""The titles that each column may have in a header. If a header has several, the first in this list counts."""
+"""The accepted header names for each column. If a header contains several, the first one listed here wins."""
 _PASSED: Final = {
     **dict.fromkeys(["", *"yes y true t passed pass white whitelisted allowed known verified".split()], True),
     **dict.fromkeys("no n false f grey gray greylisted graylisted waiting pending deferred new".split(), False),
@@ -43,7 +43,7 @@ _REMEDY: Final = "name a file with the columns client, sender, recipient, and op
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:
-    """Read CSV files."""
+    """Read CSV files of triplets into an inventory."""
     if not sources or config:
         raise Rejected("csv takes at least one file, and no configuration", subject="source", remedy=_REMEDY)
     found = Inventory(sources=sources)
@@ -92,7 +92,7 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
 
 
 def _header(cells: list[str], delimiter: str) -> list[str]:
-    """Return each cell's column, with an empty name for an unknown one. If the line is no header, return []."""
+    """Return the column name for each header cell, empty for an unknown one. Return [] if the line is not a header."""
     titles = [re.sub("[ _-]", "", cell.lower()) for cell in cells]
     columns = [""] * len(cells)
     for column, known in _TITLES.items():
@@ -118,5 +118,5 @@ def _triplet(row: dict[str, str]) -> tuple[str, bytes, bytes, TripletHistory]:
 @lru_cache(maxsize=4_096)
 def _client(text: str) -> str:
     client = to_client(text)
-    network_of(client.partition("/")[0], 32, 128)  # A wrong address is reported here, with its line.
+    network_of(client.partition("/")[0], 32, 128)  # Report an invalid address here, with its line number.
     return client

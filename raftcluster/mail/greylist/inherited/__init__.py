@@ -1,4 +1,4 @@
-"""Checks find the records that a previous greylister has left under keys of its own. Begin with `records`.
+"""Lets checks find the records that a previous greylister stored under its own keys. Start with `records`.
 
-`key_schemes` makes the keys of each such greylister.
+`key_schemes` computes the keys for each supported greylister.
 """

@@ -1,9 +1,9 @@
 """The keys under which other greylisters store a mail.
 
-A hash cannot be turned back into a triplet, but the same hash can be made of each mail that arrives. The forms are
+A hash cannot be turned back into a triplet, but the same hash can be computed for each incoming mail. The formats are
 those of postgrey 1.37, sqlgrey 1.8 and rspamd 3.4.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from raftcluster.mail.greylist.machine.rules import (
 )
 
 SQLGREY_NONE: Final = b"-undef-"
-"""sqlgrey stores this text in place of a part that the sender's address lacks."""
+"""sqlgrey's placeholder for a missing part of the sender's address."""
 _ZBASE32: Final = b"ybndrfg8ejkmcpqxot1uwisza345h769"
 _PART_BYTES: Final = 256
-"""Patterns look at only this many bytes of an address, which bounds their cost. SMTP allows no more."""
+"""Number of bytes of an address that patterns examine, which bounds their cost. SMTP allows no more."""
 _PATTERN_PARTS: Final = 100
-"""A longer recipient is not turned into a pattern, because compiling is slow. Each word counts as 4 more bytes."""
+"""Maximum size of a recipient that is compiled into a pattern, which is slow. Each word adds 4 to its length."""
 _NUMBER: Final = re.compile(rb"\b\d+\b")
 _TAG: Final = re.compile(rb"[0-9a-z]{10}")
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-f]+")
@@ -44,11 +44,11 @@ _SAME_IN_POSTGREY: Final = re.compile(
       (?! (?i:(?:ms)?prvs|btv1|srs) | [0-9]*[+@]) [!-?A-~]{1,255}+ @ [!-?A-~]*
     """
 )
-"""A sender that matches has no key of its own in postgrey, because our normal form of it is postgrey's, too."""
+"""Matches senders that need no separate postgrey key, because postgrey normalizes them the same way as we do."""
 
 
 class _Attempt(NamedTuple):
-    """A mail with its addresses as received, and its network at the predecessor's width."""
+    """A mail with its addresses as received, and its network at the previous greylister's prefix length."""
 
     client: str
     network: bytes
@@ -57,14 +57,14 @@ class _Attempt(NamedTuple):
 
 
 class KeyScheme(NamedTuple):
-    """The way in which one greylister makes its keys, with the network widths that it used."""
+    """One greylister's method of computing keys, with the network prefix lengths that it used."""
 
     name: str
     network4: int
     network6: int
 
     def concerned(self, mails: Sequence[Mail]) -> Iterable[int]:
-        """Return the indexes of the mails that may have `keys`. This costs far less than to make the keys."""
+        """Return the indexes of the mails for which `keys` may return any. Much cheaper than computing the keys."""
         if self.name != "postgrey":
             return range(len(mails))
         is_same = _SAME_IN_POSTGREY.fullmatch
@@ -80,7 +80,7 @@ class KeyScheme(NamedTuple):
 
 @lru_cache(maxsize=2)
 def from_setting(text: str) -> dict[KeyScheme, int]:
-    """Return the schemes in the setting `inherited`, each with its end in milliseconds of cluster time."""
+    """Parse the setting `inherited`. Return each scheme with its end time, in milliseconds of cluster time."""
     items = (item.split("/") for item in text.split())
     return {KeyScheme(name, int(four), int(six)): int(end) * 1000 for name, four, six, end in items if name in _KEYS}
 
@@ -95,7 +95,7 @@ def inherited_key(*parts: bytes) -> bytes:
 
 
 def _triplet_keys(mail: _Attempt) -> list[bytes]:
-    """Return the key of the mail's ordinary triplet, at the previous greylister's network width."""
+    """Return the key of the mail's ordinary triplet, at the previous greylister's network prefix length."""
     return [key_of(pack_triplet(mail.network, normal_sender(mail.sender), normal_recipient(mail.recipient)))]
 
 
@@ -120,7 +120,7 @@ def _postgrey_privacy_keys(mail: _Attempt) -> list[bytes]:
 
 
 def _postgrey_address(network: bytes) -> bytes:
-    """Return the first address of a network as postgrey writes it, with IPv6 in capitals and in all eight groups."""
+    """Format a network's first address as postgrey does: IPv6 in uppercase, with all eight groups."""
     address = network.partition(b"/")[0]
     if b":" not in address:
         return address

@@ -1,9 +1,9 @@
-"""Records that came from a predecessor under keys of its own: see `key_schemes`.
+"""Lookup of the records that were imported under a previous greylister's own keys. See `key_schemes`.
 
 Until a scheme in the setting `inherited` ends, a node looks up a mail's keys before it submits the check. If the
-predecessor would have let the mail pass, it passes, and its triplet gets an ordinary record by a merge. A merge that is
-lost is made again with the next mail. The state machine knows nothing of this: to it these are records without
-addresses, which expire like all others.
+previous greylister would have let the mail pass, it passes, and a merge gives its triplet an ordinary record. A lost
+merge is repeated with the next mail. The state machine is unaware of all this: it sees only records without addresses,
+which expire like any others.
 """
 
 from __future__ import annotations
@@ -34,28 +34,28 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 INHERITED: Final = Verdict(action=PASS, reason="inherited")
 INHERITED_LOOK_UPS: Final = 256
-"""The tick thread looks up this many mails in a row, so that a flood of checks does not delay its heartbeats."""
+"""Maximum number of mails looked up in one go on the tick thread, so that a flood does not delay heartbeats."""
 
 log = logging.getLogger("raftcluster.greylist")
 
 
 @dataclass(slots=True)
 class _LookUp:
-    """A list of checks that waits for the tick thread, with the arguments of `InheritedRecords.adopt`."""
+    """A list of checks queued for the tick thread, with the arguments of `InheritedRecords.adopt`."""
 
     commands: Sequence[bytes]
     keys: Sequence[Sequence[bytes]]
     make_request: Callable[[int], CheckRequest]
     on_adopted: Callable[[Sequence[int]], None]
     pending: list[int]
-    """These are the indexes of the checks that have keys, and are not looked up yet."""
+    """Indexes of the checks that have keys and have not been looked up yet."""
     adopted: list[int]
 
 
 def inherited_keys(
     settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings], now: int
 ) -> list[Sequence[bytes]]:
-    """Return the keys to look up for each mail. Those of whole clients and domains do not help one that must wait."""
+    """Return the keys to look up for each mail. A mail that must wait gets no keys for a whole client or domain."""
     keys: list[Sequence[bytes]] = [()] * len(mails)
     for scheme, end in from_setting(settings.inherited).items():
         if now < end:
@@ -67,7 +67,7 @@ def inherited_keys(
 
 
 def read_inherited(request: CheckRequest, tables: ReadTables, now: int) -> Record | None:
-    """Return the inherited record by which a triplet passes, if any."""
+    """Return the inherited record that lets a request's triplet pass, if any."""
     [keys] = inherited_keys(request.current.settings, [request.mail], [request.findings], now)
     triplet = pack_triplet(request.network, request.sender, request.recipient)
     for record in _read_passing(request.key, keys, tables, now):
@@ -89,14 +89,14 @@ def _read_passing(key: bytes, keys: Sequence[bytes], tables: ReadTables, now: in
 
 
 class InheritedRecords:
-    """Looks up lists of mails among the records of the previous greylister. Any thread may call it."""
+    """Looks up batches of mails in the previous greylister's records. May be called from any thread."""
 
     def __init__(self, host: Host, call_soon: Callable[[Callable[[], None]], None]) -> None:
         """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
         self._host = host
         self._call_soon = call_soon
+        # Cluster time of the last lookup, used to tell which schemes have ended.
         self._now = 0
-        """The cluster time of the last look-up, by which schemes end."""
         self._forget_waiting()
         forks.on_fork(self, InheritedRecords._forget_waiting)
 
@@ -105,7 +105,7 @@ class InheritedRecords:
         self._is_due = False
 
     def keys(self, settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings]) -> list[Sequence[bytes]]:
-        """Return the keys to look up for each mail, by the schemes that have not ended."""
+        """Return the keys to look up for each mail, under the schemes that have not ended."""
         return inherited_keys(settings, mails, findings, self._now)
 
     def adopt(
@@ -115,17 +115,17 @@ class InheritedRecords:
         make_request: Callable[[int], CheckRequest],
         on_adopted: Callable[[Sequence[int]], None],
     ) -> None:
-        """Call `on_adopted` once, with the indexes of the checks that pass by a record under one of their `keys`.
+        """Call `on_adopted` once, with the indexes of the checks that pass because of a record under their `keys`.
 
-        `make_request` returns the check at an index with all its parts. The call does not wait for the tick thread,
-        because other checks would wait behind it.
+        `make_request` returns the full check at an index. This method does not wait for the tick thread, because other
+        checks would queue behind it.
         """
         pending = [at for at, its_keys in enumerate(keys) if its_keys]
         self._waiting.append(_LookUp(commands, keys, make_request, on_adopted, pending, []))
         self._schedule()
 
     def _schedule(self) -> None:
-        """Have the next look-ups made soon. If the node has ended, all are made at once, and find nothing."""
+        """Schedule the next lookups. If the node has stopped, they all run immediately and find nothing."""
         if self._is_due or not self._waiting:
             return
         self._is_due = True
@@ -135,7 +135,7 @@ class InheritedRecords:
             self._look_up(sys.maxsize)
 
     def _look_up(self, most: int) -> None:
-        """Look up this many checks at most. After the node's end several threads may do so at once."""
+        """Look up at most `most` checks. Once the node has stopped, several threads may run this concurrently."""
         while most:
             try:
                 look_up = self._waiting.popleft()
@@ -146,7 +146,7 @@ class InheritedRecords:
             most -= len(ats)
             try:
                 self._adopt(look_up, ats)
-            except Exception:  # The checks go on without their inherited records, and the tick thread must not end.
+            except Exception:  # The checks continue without inherited records. The tick thread must survive.
                 log.exception("inherited records could not be looked up")
             if look_up.pending:
                 self._waiting.appendleft(look_up)
@@ -159,7 +159,7 @@ class InheritedRecords:
         self._schedule()
 
     def _adopt(self, look_up: _LookUp, ats: list[int]) -> None:
-        """Find those of the checks that pass by an inherited record, and give their triplets records of their own."""
+        """Find the checks at `ats` that pass because of an inherited record, and create records for their triplets."""
         with suppress(RaftclusterError):  # The checks themselves deal with a node that cannot read or submit.
             rows = self._host.query(NAME, partial(self._read_rows, look_up, ats))
             look_up.adopted.extend(rows)
@@ -171,7 +171,7 @@ class InheritedRecords:
         self._now = now
         rows: dict[int, Value] = {}
         for at in ats:
-            # The keys rule out nearly all mail. The whole rule then decides, as it does for `explain`.
+            # The keys rule out nearly all mail. The full rule then decides, as it does for `explain`.
             if _read_passing(look_up.commands[at][KEY_AT], look_up.keys[at], tables, now):
                 request = look_up.make_request(at)
                 if found := read_inherited(request, tables, now):

@@ -1,4 +1,4 @@
-"""Explains why each entry does or does not match a mail. It avoids the index, so that tests can compare the two."""
+"""Explains why each entry does or does not match a mail. Independent of the index, so tests can compare the two."""
 
 from __future__ import annotations
 
@@ -20,18 +20,19 @@ _PARTS = {
 
 
 class EntryMatch(NamedTuple):
-    """One entry compared with a mail."""
+    """The result of comparing one entry with a mail."""
 
     entry: ListEntry
     matches: bool
     decides: bool
     why: str
-    """The reason why it does not match, or does not decide."""
+    """Why the entry does not match, or does not decide."""
 
 
 def match_entry(entry: ListEntry, query: ListQuery, ruling: Ruling, now: int, delimiters: str = "") -> EntryMatch:
-    """Compare an entry with a mail for which the lists have returned `ruling`."""
-    if entry == ruling.entry and desk_networks(entry):  # It also covers other identifiers in the address.
+    """Compare an entry with a mail for which the lists returned `ruling`."""
+    # A help desk entry also covers other identifiers in the address.
+    if entry == ruling.entry and desk_networks(entry):
         return EntryMatch(entry, True, True, "it decides")
     mismatch = _mismatch(entry, query, delimiters) or ("" if entry.alive(now) else "it has expired")
     if mismatch:
@@ -64,12 +65,12 @@ def _precedence(entry: ListEntry, ruling: Ruling) -> str:
 
 
 def _part(entry: ListEntry) -> str:
-    """Return the part of a mail that an entry is about: client, client-name, sender or recipient."""
+    """Return the part of a mail that an entry applies to: client, client-name, sender or recipient."""
     return _PARTS.get(entry.kind, rules.RECIPIENT)
 
 
 def _mismatch(entry: ListEntry, query: ListQuery, delimiters: str) -> str:
-    """Return why an entry does not match, or an empty text if it does. Its expiry is ignored."""
+    """Return why an entry does not match, or an empty string if it does. Ignores the entry's expiry."""
     if entry.kind == rules.CLIENT:
         return _client_mismatch(entry.pattern, query.client)
     part = _part(entry)

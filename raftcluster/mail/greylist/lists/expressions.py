@@ -1,8 +1,8 @@
-"""Regular expressions in entries, written `/.../`. They ignore case, and match anywhere unless they are anchored.
+"""Regular expressions in list entries, written `/.../`. They ignore case, and match anywhere unless anchored.
 
-Senders choose the names and addresses that the expressions are matched with, so the engine is RE2. It takes linear time
-whatever the expression, and tries many expressions in one pass. It is imported at the first expression. Any thread may
-call.
+Senders control the names and addresses that are matched, so the engine is RE2, which runs in linear time for any
+expression and tries many expressions in one pass. RE2 is imported on first use. This module may be called from any
+thread.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists.literals import Filed, LiteralFilter, file_by_gram, required_literals
 
 LIST_EXPRESSION_STEPS: Final = 1_000
-"""A compiled regular expression may have this many steps, which bounds its work per character."""
+"""Maximum size of a compiled expression, in RE2 program steps. This bounds its work per character."""
 
 
 _ANY: Final = "?"
 _ENDING_SIGNS: Final = 10
-"""Only this many signs of each ending are compared. More would rule out few texts, and take longer to compile."""
+"""Number of characters compared at the end of a string. More would rule out few strings, and compile more slowly."""
 _UNKNOWN: Final = "\0" * _ENDING_SIGNS
-"""These signs stand for the unknown beginning of a text."""
-_AUTOMATON_STEPS: Final = 50 * LIST_EXPRESSION_STEPS  # This many fit RE2's budget of 8 MiB for one automaton.
+"""Padding that stands for the unknown beginning of a string."""
+_AUTOMATON_STEPS: Final = 50 * LIST_EXPRESSION_STEPS  # Fits RE2's budget of 8 MiB for one automaton.
 _LEAST_STEPS: Final = 50
-"""The steps that even a shorter expression counts for.
+"""Minimum number of steps that an expression is counted as.
 
-So an automaton has at most 1,000 expressions. RE2 keeps the interpreter's lock for the 30 ms in which it compiles them.
+This limits an automaton to 1,000 expressions. RE2 holds the GIL for the 30 ms that it takes to compile them.
 """
 _FEW_AUTOMATA: Final = 2
-"""So many automata are run without a look at the literals, which would cost more than it saves."""
+"""Up to this number of automata, the literal prefilter is skipped, because it would cost more than it saves."""
 _MANY_AUTOMATA: Final = 16
-"""With more automata, testing the endings of all costs more than `matching` does."""
+"""Above this number of automata, testing all their endings costs more than calling `matching`."""
 
 
 def find_problem(pattern: str) -> str:
-    """Return the reason why an expression cannot be used, or an empty text."""
+    """Return the reason why an expression cannot be used, or an empty string."""
     return _examine(pattern)[1]
 
 
 @lru_cache(maxsize=limits.LIST_EXPRESSIONS)
 def _examine(pattern: str) -> tuple[int, str]:
-    """Return the steps of an expression, and the reason why it cannot be used."""
+    """Return an expression's size in steps, and the reason why it cannot be used, if any."""
     import re2
 
     try:
@@ -55,17 +55,17 @@ def _examine(pattern: str) -> tuple[int, str]:
 
 
 def is_match(pattern: str, text: str) -> bool:
-    """Return True if one expression is usable and matches. This is slow, because each call compiles it."""
+    """Return True if a single expression is usable and matches. Slow, because each call compiles the expression."""
     import re2
 
     return not find_problem(pattern) and re2.search(pattern[1:-1], text, _options()) is not None
 
 
 def required_ending(pattern: str) -> str:
-    r"""Return the ending that every text has which a valid expression matches, or an empty text when in doubt.
+    r"""Return a suffix shared by all strings that a valid expression matches, or an empty string if unsure.
 
-    For `/^mx\d\.example\.org$/` it is `example.org`. People often leave a dot without its backslash, so that it matches
-    any character. The ending then has `?` in that place, as `example?org`.
+    For `/^mx\d\.example\.org$/` it is `example.org`. People often forget to escape a dot, so that it matches any
+    character. The suffix then has `?` in that position, as in `example?org`.
     """
     ending = re.search(r"\.((?:[a-z0-9.-]|\\\.)+)\$/$", pattern)
     if ending is None or re.search(r"\\Q|\(\?[^:]", pattern):
@@ -86,16 +86,16 @@ class _Automaton(NamedTuple):
     steps: dict[str, int]
     """The steps of each expression."""
     patterns: list[str]
-    """The expressions by their numbers in the automaton."""
+    """The expressions, indexed by their number in the automaton."""
     match: Callable[[bytes], list[int] | None]
     has_ending: Callable[[str], object]
-    """Given a text backwards, it returns None if that has the `required_ending` of no expression."""
+    """Prefilter on a reversed string. Returns None if the string has no expression's `required_ending`."""
     literals: Filed
-    """Empty if the expressions have no `required_literals`. Such expressions have automata of their own."""
+    """The expressions' `required_literals`, or empty. Expressions without any are put in separate automata."""
 
 
 class ExpressionSet:
-    """Compiled expressions. One that cannot be used matches nothing."""
+    """A set of compiled expressions. An unusable expression matches nothing."""
 
     def __init__(
         self,
@@ -103,15 +103,16 @@ class ExpressionSet:
         previous: ExpressionSet | None = None,
         before_compiling: Callable[[int], None] = lambda left: None,
     ) -> None:
-        """Compile the expressions, or take them over from an earlier set.
+        """Compile the expressions, reusing automata from an earlier set where possible.
 
-        An earlier automaton stays while it is at least half full of expressions that are still wanted. The others are
-        merged with the new expressions. So the cost follows the size of a change, and the automata remain few.
+        An earlier automaton is kept as long as it is at least half full of expressions that are still wanted. The rest
+        are merged with the new expressions. This keeps the cost proportional to the size of a change, and the number of
+        automata small.
 
         Args:
-            patterns: The expressions. It must be quick to test for one of them.
+            patterns: The expressions. Membership tests on this collection must be fast.
             previous: An earlier set, which stays usable.
-            before_compiling: It is called before each new expression with the number of those left, and may raise.
+            before_compiling: Called before each new expression with the number remaining. It may raise to abort.
         """
         self.unusable: set[str] = set() if previous is None else set(filter(patterns.__contains__, previous.unusable))
         self.automata: list[_Automaton] = []
@@ -165,28 +166,28 @@ class ExpressionSet:
             self.automata += _compile(group)
 
     def may_match(self, ending: str) -> bool:
-        """Return False if no expression matches any text in lower case that has this ending."""
+        """Return False if no expression can match a lowercase string with this ending."""
         if len(self.automata) > _MANY_AUTOMATA:
             return True
         backwards = ending[::-1] + _UNKNOWN
         return any(automaton.has_ending(backwards) for automaton in self.automata)
 
     def matching(self, text: str) -> list[str]:
-        """Return the expressions that match a text in lower case. Some may be left over from an earlier set."""
+        """Return the expressions that match a lowercase string. Some may be left over from an earlier set."""
         found: list[str] = []
         backwards = text[::-1] + _UNKNOWN
         automata = self.automata
         if self.literal_filter is not None:
             automata = [automata[number] for number in self.literal_filter.candidates(text)]
         for _, patterns, match, has_ending, _ in automata:
-            # The ending is tested first, because each call of RE2 lets other threads take the interpreter.
+            # Test the ending first, because each call into RE2 releases the GIL to other threads.
             if has_ending(backwards) and (numbers := match(text.encode())):
                 found += map(patterns.__getitem__, numbers)
         return found
 
 
 def _compile(group: _Group) -> list[_Automaton]:
-    """Return one automaton for usable expressions, or several if they exceed RE2's budget of memory."""
+    """Compile usable expressions into one automaton, or several if they exceed RE2's memory budget."""
     import re2
 
     patterns = list(group)
@@ -209,7 +210,7 @@ def _compile(group: _Group) -> list[_Automaton]:
 
 
 def load_re2() -> None:
-    """Import RE2 now, not at the first expression."""
+    """Import RE2 now instead of on first use."""
     _options()
 
 

@@ -1,6 +1,6 @@
-"""The import of a file into the lists.
+"""Importing a file into the lists.
 
-It runs in the caller's process, so that a node does not read or parse files for its clients.
+The import runs in the caller's process, so that a node does not read or parse files for its clients.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from raftcluster.mail.greylist.lists.file_tables import LIST_FILE_PARTS, FilePar
 from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
 
 LIST_FILE_LINES: Final = 4 * limits.LIST_FILES_ENTRIES
-"""A list file may have this many lines, including comments and empty lines."""
+"""Maximum number of lines in a list file, including comments and blank lines."""
 LIST_PART_BYTES: Final = 192 * KIB
-"""A part of a list file ends at the latest with the entry that exceeds this size, so that it fits an operation."""
+"""Size limit for a part of a list file, so that it fits in an operation. Only its last entry may exceed the limit."""
 
 
 Lists = Any
@@ -50,28 +50,28 @@ def load(
     author: str = "",
     reason: str = "",
 ) -> dict[str, Value]:
-    """Import a list of postgrey or sqlgrey, a list of networks or a Postfix table, as one change on all nodes.
+    """Import a postgrey or sqlgrey list, a list of networks or a Postfix table, as one change on all nodes.
 
     Args:
         path: The file to read.
-        about: What the patterns are compared with: `client`, `sender` or `recipient`. By default the file's name tells;
-            if it gives no hint, the file is about clients.
-        effect: The effect of lines without an action. The default is `allow`, and `opt-out` for recipients.
+        about: What the patterns are matched against: `client`, `sender` or `recipient`. By default this is inferred
+            from the file's name, and is `client` if the name gives no hint.
+        effect: The effect of lines without an action. The default is `allow`, or `opt-out` for recipients.
         name: The name under which the entries are stored. The default is the name of the file.
-        sync: If true, the entries of an earlier import under this name that the file no longer has are removed.
-            That includes those from another host's file. Otherwise they are kept.
-        dry_run: If true, the result is worked out, and nothing is changed.
-        author, reason: By whom and why the change is made.
+        sync: If true, entries from an earlier import under this name that are no longer in the file are removed,
+            including those from another host's file. Otherwise they are kept.
+        dry_run: If true, compute the result without changing anything.
+        author, reason: Who makes the change, and why.
 
     Returns:
         A dictionary with `name`, `about`, the `revision` of the lists, and the numbers of entries that were `taken`,
-        `added`, `changed`, `removed` and `kept`. `skipped` has the lines that were not taken, each with `line`, `text`
-        and `why`. `warnings` has, in the same form, the lines that were taken but match other mail here than in their
-        own program. `removed_entries` has the `effect`, `kind` and `pattern` of each entry that was removed.
+        `added`, `changed`, `removed` and `kept`. `skipped` lists the lines that were not imported, each with `line`,
+        `text` and `why`. `warnings` lists, in the same form, the lines that were imported but match different mail here
+        than in their original program. `removed_entries` has the `effect`, `kind` and `pattern` of each removed entry.
 
     Raises:
-        Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, it is
-            unclear what it is about, or `sync` would replace entries with an empty file.
+        Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, `about`
+            cannot be inferred, or `sync` would replace entries with an empty file.
     """
     path = Path(path)
     name = path.name if name is None else name
@@ -87,7 +87,7 @@ def load(
     taken, skipped = parse(text, about, effect, warnings.append)
     if skipped and not taken:
         raise Rejected(f"{path} has no entry; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
-    if sync and before and not text.strip():  # A download that has failed leaves such a file.
+    if sync and before and not text.strip():  # A failed download leaves an empty file.
         command = shlex.join(["greylist", "lists", "drop", name])
         raise Rejected(f"{path} is empty", subject=str(path), remedy=f"to remove its entries: {command}")
     after = taken if sync else before | taken
@@ -119,8 +119,8 @@ def drop(self: Lists, name: str, *, author: str = "", reason: str = "") -> int:
     """Remove all entries of an imported file on all nodes.
 
     Args:
-        name: The name under which the file was imported, as `files` shows it.
-        author, reason: By whom and why the change is made.
+        name: The name under which the file was imported, as shown by `files`.
+        author, reason: Who makes the change, and why.
 
     Returns:
         The new revision of the lists.
@@ -150,7 +150,7 @@ def download(lists: Lists, name: str) -> tuple[str, Entries]:
 
 
 def replace(lists: Lists, name: str, previous: str, before: Entries, after: Entries, author: str, reason: str) -> int:
-    """Upload the entries `after`, and put them in the place of the version `previous`. Returns the new revision."""
+    """Upload the entries `after` to replace the file's version `previous`. Return the new revision."""
     return _put(lists, name, previous, after, _changes(*_difference(before, after)), author, reason)
 
 
@@ -183,7 +183,7 @@ def _change(what: str, entries: Entries) -> list[Value]:
 
 
 def _parts(entries: Entries, pace: UploadPace) -> Iterator[tuple[FilePart, int]]:
-    """Yield each part with its size, which follows `pace` as far as the limit on the number of parts allows."""
+    """Split entries into parts, and yield each with its size. Sizes follow `pace` as far as the part limit allows."""
     groups: defaultdict[tuple[str, str], dict[str, str]] = defaultdict(dict)
     for (_, kind, pattern), (effect, comment) in entries.items():
         groups[effect, kind][pattern] = comment

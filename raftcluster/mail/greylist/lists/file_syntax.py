@@ -1,15 +1,13 @@
-"""The syntax of lists in files.
+"""Parser for list files.
 
-The files are those of postgrey and sqlgrey, plain lists of networks, and Postfix's access, CIDR and regular-expression
-tables.
-
-One grammar reads all of them:
+It reads the lists of postgrey and sqlgrey, plain lists of networks, and Postfix's access, CIDR and regular-expression
+tables, all with one grammar:
 
     pattern [action] [# comment]
 
-A line that would mean something else here than in its own program is skipped, with the reason, because a guess could
-exempt mail that the file rejects. A line that only matches other mail here is taken with a warning: see `pitfalls`.
-So is a line that may be meant as the row of a spreadsheet: see `spreadsheet_rows`.
+A line that would mean something different here than in its original program is skipped, with a reason, because guessing
+could exempt mail that the file rejects. A line that merely matches different mail here is imported with a warning (see
+`pitfalls`). So is a line that may be meant as a spreadsheet row (see `spreadsheet_rows`).
 """
 
 from __future__ import annotations
@@ -44,15 +42,15 @@ _CONTINUATION: Final = re.compile(
     r"|\w*grey\w*|\w+_\w+|[45]\d\d)(?=\s|$)",
     re.IGNORECASE,
 )
-"""This matches an indented line that continues the one before it, as in Postfix.
+"""Matches an indented line that continues the previous one, as in Postfix.
 
-Other programs ignore indentation, so it counts only before an action.
+Other programs ignore indentation, so a line counts as a continuation only if it starts with an action.
 """
 _CONTINUED_CHARACTERS: Final = 4 * rules.PATTERN_BYTES
-"""This much of a continued line is kept, which is enough for its pattern and the beginning of its action."""
+"""Number of characters kept of a continued line: enough for its pattern and the start of its action."""
 _GREYLISTING: Final = re.compile(r"(check_|do_)?(gr[ae]ylist(ing)?|postgrey|sqlgrey)|check_policy_service\s.*")
 _INVISIBLE: Final = re.compile("[\xad\u200b\u200e\u200f\u2060]")
-"""These invisible characters come with text that was copied from web pages."""
+"""Invisible characters that come with text copied from web pages."""
 _NUMERIC: Final = re.compile(r"\[?[0-9][0-9.*/\]-]*|.*:.*")
 _OCTET: Final = r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _OCTETS: Final = re.compile(rf"({_OCTET}(?:\.{_OCTET}){{0,3}})(?:\.|(?:\.\*)*)")
@@ -67,7 +65,7 @@ _HINTS: Final = {
 
 
 class SkippedLine(NamedTuple):
-    """A line of a file that was skipped or has caused a warning, with the reason."""
+    """A line of a file that was skipped or caused a warning, with the reason."""
 
     line: int
     text: str
@@ -75,7 +73,7 @@ class SkippedLine(NamedTuple):
 
 
 def guess_about(file_name: str, text: str) -> str:
-    """Return the part of a mail that a file is about, judged by the file's name. Without a hint it is the client.
+    """Infer from a file's name which part of a mail its patterns apply to. The default is the client.
 
     Raises `Rejected` if the name has several hints, or if it has none and the file contains mail addresses.
     """
@@ -96,12 +94,12 @@ def parse(
 ) -> tuple[Entries, list[SkippedLine]]:
     """Return the entries of a file, and the lines that were skipped.
 
-    `effect` is that of a line without an action. Raises `Rejected` if there are too many entries or skipped lines.
+    `effect` applies to lines without an action. Raises `Rejected` if there are too many entries or skipped lines.
     """
     entries: Entries = {}
     skipped: list[SkippedLine] = []
     rows: dict[int, Row] = {}
-    unnamed: dict[int, str] = {}  # These rows are taken, and have no warning so far.
+    unnamed: dict[int, str] = {}  # Rows that were accepted and have no warning so far.
     conditions = 0
     expressions = 0
     which = rules.list_of(effect)
@@ -166,7 +164,7 @@ def _split(line: str, row: Row | None) -> tuple[str, ...]:
 
 
 def _may_be_title(written: str) -> bool:
-    """Return True for a single word, unless it is a country's domain or a name that Postfix gives to clients."""
+    """Return True for a single word that may be a heading: not a country code TLD, `unknown` or `localhost`."""
     word = _unquote(written).lower()
     return bool(re.fullmatch(r"[^\W\d][\w-]{2,}", word)) and word not in ("unknown", "localhost")
 
@@ -191,7 +189,7 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _effect(action: str, default: str) -> str:
-    """Return the effect of an action in Postfix's tables."""
+    """Return the effect that corresponds to an action in a Postfix table."""
     if not action:
         return default
     if action.split()[0] == "ok" or action in ("permit", "allow", "whitelist", rules.OPT_OUT):
@@ -207,7 +205,7 @@ def _effect(action: str, default: str) -> str:
 
 
 def _plain_kind(text: str, about: str) -> str | None:
-    """Return the kind of a domain or a network that is in normal form, as most lines of a long list are."""
+    """Fast path for most lines of a long list: return the kind of an already normalized domain or network, or None."""
     if about != rules.CLIENT:
         return f"{about}-domain" if _DOMAIN.fullmatch(text) else None
     if "/" in text:
@@ -253,7 +251,7 @@ def _unquote(written: str) -> str:
 
 
 def _network(written: str) -> str:
-    """Return the normal form of an address, of its beginning such as `192.0.2`, or of a network."""
+    """Return the normal form of an address, a partial address such as `192.0.2`, or a network."""
     if found := _OCTETS.fullmatch(written):
         octets = found[1].count(".") + 1
         return f"{found[1]}{'.0' * (4 - octets)}/{8 * octets}"
@@ -261,10 +259,10 @@ def _network(written: str) -> str:
     if _GROUPS.fullmatch(written):
         written = f"{written}::/{16 * (written.count(':') + 1)}"
     try:
-        network = ip_network(written, strict=False)  # As in postgrey, 192.0.2.7/24 is the network.
+        network = ip_network(written, strict=False)  # As in postgrey, 192.0.2.7/24 means the whole network.
     except ValueError:
         return to_pattern(rules.CLIENT, written)
-    if not network.prefixlen:  # 192.0.2.7/0 is a slip, and does not exempt everybody.
+    if not network.prefixlen:  # 192.0.2.7/0 is a typo, and must not exempt everybody.
         return to_pattern(rules.CLIENT, written)
     normal = str(network)
     return to_pattern(rules.CLIENT, normal) if normal.startswith("::ffff:") or "%" in normal else normal

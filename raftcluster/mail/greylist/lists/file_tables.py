@@ -1,8 +1,8 @@
-"""Stores imported files in the replicated tables of the lists.
+"""Storage of imported list files in the replicated tables.
 
-A file may be larger than a log entry, and must take effect at one moment. So each *version* of it is uploaded in parts,
-and one small command then puts it in the place of the previous version. A part is one row, so that 100,000 entries are
-some dozens of writes.
+A file may be larger than a log entry, but must take effect atomically. Each *version* of it is therefore uploaded in
+parts, and one small command then swaps it in for the previous version. A part is one row, so 100,000 entries take only
+a few dozen writes.
 
 Tables
     files     name -> [version, entries, bytes, author, node, time]
@@ -25,11 +25,11 @@ from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
 
 LIST_FILES: Final = 100
-"""This many list files may be imported, and as many more may be in the middle of their upload."""
+"""Maximum number of imported list files. The same limit applies separately to uploads in progress."""
 LIST_FILE_PARTS: Final = 256
-"""A list file may have this many parts, which is enough for the largest file."""
+"""Maximum number of parts in a list file. Enough for the largest file."""
 LIST_UPLOAD_SECONDS: Final = 600.0
-"""An upload is abandoned after this much cluster time without a new part."""
+"""Cluster time without a new part after which an upload is considered abandoned."""
 
 
 FILES: Final = "files"
@@ -45,7 +45,7 @@ class ListFile(NamedTuple):
 
     name: str
     version: str
-    """The name of this upload of the file, which consists of 32 random hexadecimal digits."""
+    """The id of this upload of the file: 32 random hexadecimal digits."""
     entries: int
     size: int
     author: str
@@ -55,7 +55,7 @@ class ListFile(NamedTuple):
 
 
 class FilePart(NamedTuple):
-    """Entries of one effect and kind."""
+    """One uploaded part of a file, whose entries all have the same effect and kind."""
 
     effect: str
     kind: str
@@ -114,7 +114,7 @@ def upload(tables: Tables, time: int, version: str, number: int, part: Value) ->
 
 
 def replace(tables: Tables, time: int, name: str, previous: str, version: str, author: str, node: str) -> None:
-    """Put an uploaded version in the place of the `previous` one. The empty version stands for no file."""
+    """Replace a file's `previous` version with an uploaded one. An empty version means that there is no file."""
     check_name(name)
     files = {each.name: each for each in read_files(tables)}
     if (files.pop(name).version if name in files else "") != previous:
@@ -142,7 +142,7 @@ def replace(tables: Tables, time: int, name: str, previous: str, version: str, a
 
 
 def check_name(name: str) -> None:
-    """Raise `Rejected` unless a file may have this name."""
+    """Raise `Rejected` unless `name` is a valid name for a list file."""
     if not (rules.is_printable(name) and 0 < len(name.encode()) <= core_limits.NAME_BYTES):
         raise Rejected(
             f"a file's name has 1 to {core_limits.NAME_BYTES} printable bytes, not {name!a:.80}", subject="name"
@@ -150,9 +150,9 @@ def check_name(name: str) -> None:
 
 
 def to_part(value: Value) -> FilePart:
-    """Return the part of a file that a command carries. Raises `Rejected` if it is malformed.
+    """Decode the file part in a command. Raises `Rejected` if it is malformed.
 
-    The syntax of the patterns is not validated, because that would hold up the log. A malformed one matches nothing.
+    Pattern syntax is not validated, because that would stall the log. A malformed pattern matches nothing.
     """
     match value:
         case [effect, kind, list(patterns), list(comments)] if len(patterns) == len(comments):
@@ -167,7 +167,7 @@ def to_part(value: Value) -> FilePart:
 
 
 def inspect(table: str, key: bytes, value: bytes) -> None:
-    """Raise an exception if a row of one of these tables is damaged."""
+    """Raise an exception if a row of the `files`, `uploads` or `parts` table is corrupt."""
     row = codec.unpack(value)
     if table == FILES:
         check_name(key.decode())
@@ -179,7 +179,7 @@ def inspect(table: str, key: bytes, value: bytes) -> None:
 
 
 def _sweep_uploads(tables: Tables, time: int) -> dict[str, _Upload]:
-    """Delete abandoned uploads. Returns the others by version."""
+    """Delete abandoned uploads, and return the remaining ones by version."""
     uploads = {}
     for key, row in tables.scan(UPLOADS, limit=LIST_FILES):
         found = _Upload(*codec.unpack(row))

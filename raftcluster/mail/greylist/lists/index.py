@@ -1,4 +1,4 @@
-"""Indexes the entries that are in force at one moment, for checks. Any thread may use an index."""
+"""The in-memory index in which checks look up the list entries in force. An index may be used from any thread."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ from raftcluster.mail.greylist.lists.patterns import NUMBERS, covering_addresses
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
 
 LIST_LOOKUPS: Final = 4_096
-"""A node remembers of this many clients, and of as many recipients, that they are on no list."""
+"""Capacity of each of the two negative caches, for clients and for recipients that are on no list."""
 
 
 OPTED_OUT: Final = "opted-out"
 NOT_OPTED_IN: Final = "not-opted-in"
 ALLOWED: Final = "allowed"
 LISTED: Final = "listed"
-"""The mail is greylisted, even if SPF or a built-in exemption would let it pass."""
+"""Ruling: the mail is greylisted, even if SPF or a built-in exemption would let it pass."""
 SILENT: Final = ""
-"""No entry applies."""
+"""Ruling: no entry applies."""
 
 Row = tuple[Any, ...]
 """The fields of a `ListEntry` as a plain tuple.
 
-The garbage collector stops visiting plain tuples, but would visit named ones in each full pass.
+The garbage collector untracks plain tuples, but would visit named tuples in every full collection.
 """
 TableKey = tuple[str, str]
-"""A list and a kind."""
+"""A (list, kind) pair."""
 BLOCK_SHIFT: Final = 12
 _BLOCKS: Final = 1 << 32 - BLOCK_SHIFT
 _DIGIT_VALUES: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class Ruling(NamedTuple):
-    """The result of a look-up."""
+    """The result of looking up a mail in the lists."""
 
     rule: str
     """With `OPTED_OUT`, `NOT_OPTED_IN` or `ALLOWED` the mail passes, and with `LISTED` it is greylisted.
@@ -58,9 +58,9 @@ _NO_RULING: Final = Ruling(SILENT, None)
 
 
 class KeyedEntries:
-    """Entries, arranged by the keys under which they are looked up.
+    """List entries, arranged by their lookup keys.
 
-    Those of a file are arranged once, and serve every index until the file changes.
+    A file's entries are arranged once, and reused by every index until the file changes.
     """
 
     def __init__(self, rows: Iterable[Row]) -> None:
@@ -69,7 +69,7 @@ class KeyedEntries:
         """For each (list, kind), the entries by their patterns, with domains in ASCII."""
         self.expressions: dict[TableKey, dict[str, Row]] = {}
         self.networks: dict[tuple[int, int], dict[int, Row]] = {}
-        """For each (IP version, number of bits behind the prefix), the entries by their prefixes."""
+        """For each (IP version, number of host bits), the entries by their network prefix."""
         for (effect, kind), group in groupby(self.rows, itemgetter(0, 1)):
             key = rules.list_of(effect), kind
             literals = self.literals.setdefault(key, {})
@@ -83,10 +83,10 @@ class KeyedEntries:
                 else:
                     literals[pattern if pattern.isascii() else to_ascii(pattern)] = row
         self.blocks = _touched_blocks(self.networks)
-        """Has a bit for each IPv4 /20 that an entry touches."""
+        """Bitmap with a bit set for each IPv4 /20 that an entry overlaps."""
 
     def _add_networks(self, rows: Iterable[Row]) -> list[Row]:
-        """Index the entries about networks, and return those that match every client."""
+        """Index the network entries, and return the entries that match every client."""
         four: defaultdict[str, dict[str, Row]] = defaultdict(dict)
         six: defaultdict[str, dict[str, Row]] = defaultdict(dict)
         for row in rows:
@@ -112,9 +112,9 @@ class KeyedEntries:
 
     @classmethod
     def merged(cls, layers: Sequence[KeyedEntries]) -> KeyedEntries:
-        """Return the keys of all layers, of which later ones go first. It has no `rows`.
+        """Merge the lookup tables of several layers, with later layers taking precedence. The result has no `rows`.
 
-        A table that only one layer has is shared, so that a few entries on top of large files cost little.
+        A table that exists in only one layer is shared, so that a few entries on top of large files are cheap.
         """
         keyed = cls(())
         for name in ("literals", "expressions", "networks"):
@@ -128,7 +128,7 @@ class KeyedEntries:
 
 
 def _touched_blocks(networks: dict[tuple[int, int], dict[int, Row]]) -> int:
-    """Return a number in which the bit `address >> BLOCK_SHIFT` is set for each IPv4 address in these networks."""
+    """Return a bitmap in which bit `address >> BLOCK_SHIFT` is set for each IPv4 address in these networks."""
     tables = [(shift, table) for (version, shift), table in networks.items() if version == 4]
     if not tables:
         return 0
@@ -147,7 +147,7 @@ def _union(tables: list[dict[Any, Row]]) -> dict[Any, Row]:
 class ListIndex:
     """An index over the entries that are in force at `now`.
 
-    If several have the same pattern, the one in `entries` counts, or else the one in the last file.
+    If several entries have the same pattern, the one in `entries` wins, or else the one in the last file.
     """
 
     def __init__(
@@ -158,22 +158,22 @@ class ListIndex:
         delimiters: str = "",
         compile_set: Callable[[TableKey, Collection[str]], ExpressionSet] = lambda _, patterns: ExpressionSet(patterns),
     ) -> None:
-        """Besides `+`, each of `delimiters` begins the extension of a recipient.
+        """Build the index. Each character in `delimiters` starts a recipient's extension, in addition to `+`.
 
-        `compile_set` returns a set that has at least the given expressions of one list and kind.
+        `compile_set` must return a set that contains at least the given expressions of one list and kind.
         """
         alive = [entry for entry in entries if entry.alive(now)]
         self.expires = min((entry.expires for entry in alive if entry.expires is not None), default=None)
-        """When the first of them expires, in milliseconds of cluster time."""
+        """When the first indexed entry expires, in milliseconds of cluster time. None if no entry expires."""
         keyed = KeyedEntries.merged([*files, KeyedEntries(alive)])
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
         self._keyed = keyed
         self.expression_sets = sets = {key: compile_set(key, rows) for key, rows in keyed.expressions.items()}
+        # Cache of the prefixes for which `has_listed_part` is true, by IP version and number of host bits.
         self._with_listed_parts: dict[tuple[int, int], set[int]] = {}
-        """Caches the prefixes for which `has_listed_part` is true, by IP version and number of bits behind them."""
         networks = _Networks(keyed)
         self.blocks = networks.blocks
-        """The byte at `address >> BLOCK_SHIFT` is 0, or missing, if no entry matches an IPv4 client of that block."""
+        """Prefilter for IPv4 clients: no entry matches if the byte at `address >> BLOCK_SHIFT` is 0 or missing."""
         self._client = networks.find
         self._names = _Texts(keyed, sets, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
         self._name = self._names.find_name
@@ -182,8 +182,8 @@ class ListIndex:
         self.has_senders = not self._senders.is_empty
         self._recipients = _Texts(keyed, sets, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         self._opts = _Texts(keyed, sets, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
+        # Negative cache: names of recent clients that match no entry, by address. Clients recur, and most are unlisted.
         self._plain_clients: dict[str, str | None] = {}
-        """The names of recent clients that match no entry, by address. Clients return, and most are on no list."""
         self._plain_recipients: set[bytes] = set()
 
     def rule(self, query: tuple[str, str | None, bytes, bytes], opted_in_only: bool) -> Ruling:
@@ -224,17 +224,17 @@ class ListIndex:
         return Ruling(ALLOWED, ListEntry(*first))
 
     def has_client(self, client: str) -> bool:
-        """Return True if an entry is about a client. Raises `Rejected`."""
+        """Return True if an entry matches this client address. Raises `Rejected` if the address is invalid."""
         return self._client(client) is not None
 
     def has_listed_names(self) -> bool:
-        """Return True if any `greylist` entry is about a client's name."""
+        """Return True if there is any `greylist` entry for a client name."""
         of_names = ("rule", rules.CLIENT_NAME)
         tables = (self._keyed.literals.get(of_names, {}), self._keyed.expressions.get(of_names, {}))
         return any(row[0] == rules.GREYLIST for table in tables for row in table.values())
 
     def has_listed_part(self, network: str) -> bool:
-        """Return True if a `greylist` entry is about a part of this network. Raises `Rejected` if that is invalid."""
+        """Return True if a `greylist` entry covers a subnet of `network`. Raises `Rejected` if it is invalid."""
         first, _, length = network.partition("/")
         version, address = to_number(first)
         shift = BITS[version] - NUMBERS.get(length, BITS[version])
@@ -249,9 +249,9 @@ class ListIndex:
         return address >> shift in self._with_listed_parts[version, shift]
 
     def may_have_name(self, ending: str) -> bool:
-        """Return False if no entry is about a client name in ASCII that has this ending from its first dot on.
+        """Return False if no entry can match an ASCII client name with this ending.
 
-        The ending of a name without a dot is the whole name.
+        The ending is the name from its first dot on, or the whole name if it has no dot.
         """
         if not ending.startswith("."):
             return self._name(ending) is not None
@@ -259,7 +259,7 @@ class ListIndex:
         return not self._names.is_empty and (not domain or self._names.may_have_name_below(domain))
 
     def may_have_sender(self, domain: bytes) -> bool:
-        """Return False if no entry is about a sender that was received with this domain after its last @."""
+        """Return False if no entry can match a sender with this domain, given as received after the last @."""
         if not (domain.isascii() and rules.is_printable(domain.decode())):
             return True
         domain = domain.lower().rstrip(b".")
@@ -272,7 +272,7 @@ class ListIndex:
         return is_out or self._recipients.find_address(recipient) is not None
 
     def most_specific(self, query: ListQuery) -> list[ListEntry]:
-        """Return the entry that counts for each part of a mail."""
+        """Return the most specific matching entry for each part of a mail."""
         rows = (
             self._opts.find_address(query.recipient),
             self._client(query.client),
@@ -284,15 +284,15 @@ class ListIndex:
 
 
 class _Networks:
-    """Finds the entry with the narrowest network around a client."""
+    """Longest-prefix match of a client's address against the network entries."""
 
     def __init__(self, keyed: KeyedEntries) -> None:
         self._everybody = keyed.literals.get(("rule", rules.CLIENT), {}).get(rules.EVERYBODY)
+        # For each IP version, (host bits, entries by prefix) pairs, narrowest networks first.
         self._tables: dict[int, list[tuple[int, dict[int, Row]]]] = {}
-        """For each IP version, the pairs (bits behind the prefix, entries by prefix), narrowest networks first."""
         for (version, shift), table in sorted(keyed.networks.items()):
             self._tables.setdefault(version, []).append((shift, table))
-        # It has a 1 for each IPv4 /20 that an entry touches, so that other clients need no further look-up.
+        # `blocks` has a 1 for each IPv4 /20 that an entry overlaps, so that other clients need no further lookup.
         if self._everybody:
             self.blocks = b"\1" * _BLOCKS
         elif 4 in self._tables:
@@ -312,7 +312,7 @@ class _Networks:
 
 
 class _Texts:
-    """Finds the most specific entry about a name or an address."""
+    """Finds the most specific entry that matches a host name or a mail address."""
 
     def __init__(
         self,
@@ -362,7 +362,7 @@ class _Texts:
 
     @cached_property
     def _address_domains(self) -> set[str]:
-        """These are the domains of the literal addresses. That of an address such as `user@` is empty."""
+        """The domains of the literal addresses. An address such as `user@` contributes an empty string."""
         return {address.rpartition("@")[2] for address in self._literals}
 
     def _may_have_wider(self, ending: str, domain: str) -> bool:
@@ -371,7 +371,7 @@ class _Texts:
     def _find_wider(self, text: str, domain: str) -> Row | None:
         if self._set is not None and (matching := self._set.matching(text)):
             if rows := [self._expressions[pattern] for pattern in matching if pattern in self._expressions]:
-                # No expression is more specific than another one, so those that greylist go first.
+                # No expression is more specific than another, so those that greylist take precedence.
                 return min(rows, key=lambda row: (row[0] in (rules.ALLOW, rules.OPT_OUT), row[2]))
         return self._find_domain(domain)
 

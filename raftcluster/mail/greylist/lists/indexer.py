@@ -1,15 +1,15 @@
 """Keeps a node's index of the lists up to date, without making checks wait for long.
 
-Indexing the largest lists takes about a second, and compiling their regular expressions more than ten. So the work is
-divided like this:
+Indexing the largest lists takes about a second, and compiling their regular expressions takes more than ten. The work
+is therefore divided as follows:
 
 1. The indexer's thread builds a new index after each change, whether or not there are checks.
-2. A check that finds the index behind builds it itself if that is little work, as it is at most sites. Otherwise it
-   waits briefly for the thread, and then goes on with the previous index.
-3. A call that changes the lists builds the index before it returns, unless that is little work. So the next check on
-   its node always sees the change.
+2. A check that finds the index stale rebuilds it inline if that is cheap, as it is at most sites. Otherwise it waits
+   briefly for the thread, and then continues with the previous index.
+3. A call that changes the lists builds the index before it returns, unless that is cheap enough to leave to a check.
+   Either way, the next check on that node sees the change.
 4. After a start or a long absence, the previous index is *outdated*: it would give wrong verdicts. Checks then get
-   `NOT_READY` until the new one is built, and are answered as the setting `on_unavailable` says.
+   `NOT_READY` until the new one is built, and are answered according to the setting `on_unavailable`.
 """
 
 from __future__ import annotations
@@ -40,26 +40,26 @@ from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 CLOCK_SECONDS: Final = 60.0
-"""While an entry has a lifetime, the node reads the cluster time at least this often.
+"""Maximum interval between reads of the cluster time while any entry has a lifetime.
 
-In this time, its own clock and the cluster's drift apart by at most 3 s (`limits.CLOCK_SLEW`).
+In this interval, the node's clock and the cluster's drift apart by at most 3 s (`limits.CLOCK_SLEW`).
 """
 RETRY_SECONDS: Final = 1.0
-"""The lists are read again this long after a read that has failed, or that had to guess the time."""
+"""Delay before the lists are read again after a read that failed, or that had to guess the time."""
 BRIEF_FILE_ENTRIES: Final = 10_000
-"""A check builds the index itself only if the files together have at most this many entries."""
+"""Maximum total number of file entries for which a check builds the index inline."""
 BRIEF_EXPRESSIONS: Final = 100
-"""A check compiles at most this many new regular expressions of one kind itself."""
+"""Maximum number of new regular expressions of one kind that a check compiles inline."""
 OUTDATED_SECONDS: Final = 60.0
 """An index is outdated if it lacks a change that is older than this when the node learns of it."""
 OUTDATED_WAIT_SECONDS: Final = 1.0
-"""Checks wait this long for the replacement of an outdated index, which leaves them time to be decided."""
+"""How long checks wait for an outdated index to be replaced. Short enough to leave time for their decision."""
 THREAD_SHARE: Final = 0.25
-"""During a series of changes, the indexer's thread works for this share of the time."""
+"""Fraction of the time that the indexer's thread may work during a series of changes."""
 LONGEST_REST_SECONDS: Final = 1.0
 
 NOT_READY: Final = ListIndex((), 0)
-"""Takes the place of an outdated index. No verdict may rest on it."""
+"""Sentinel returned instead of an outdated index. No verdict may be based on it."""
 
 
 class Contents(NamedTuple):
@@ -70,11 +70,11 @@ class Contents(NamedTuple):
     """The entries that belong to no file, including expired ones."""
     files: dict[ListFile, KeyedEntries]
     of_files: KeyedEntries
-    """The files merged, which serves every index until one of them changes."""
+    """The merged entries of all files, reused by every index until a file changes."""
     lookup: ListIndex
     delimiters: str = ""
     is_guess: bool = False
-    """True if a guessed time has decided which of the entries have expired."""
+    """Whether the expiry of entries was judged by a guessed time."""
 
     def is_current(self, revision: int, reading: ClockReading, delimiters: str) -> bool:
         if (self.is_guess and not reading.is_guess) or self.delimiters != delimiters:
@@ -83,19 +83,19 @@ class Contents(NamedTuple):
 
 
 class _Stored(NamedTuple):
-    """What one read has found in the tables."""
+    """The result of one read of the tables."""
 
     revision: int
     reading: ClockReading
     parts: dict[ListFile, list[bytes]]
-    """The packed parts of each file. They are left out for a file that is indexed already."""
+    """The packed parts of each file. Empty for a file that is already indexed."""
 
 
 class _Handover(NamedTuple):
-    """Work that a check has left to the indexer's thread."""
+    """An index build that a check has handed over to the indexer's thread."""
 
     until: float
-    """The moment of `time.monotonic()` from which checks no longer wait for it."""
+    """The `time.monotonic()` deadline after which checks stop waiting for the build."""
     done: Flag
 
 
@@ -104,7 +104,7 @@ class _TooMuchWork(Exception):
 
 
 class ListIndexer(Background):
-    """Holds the index of one node. Any thread may call it. Until `start`, checks build every index themselves."""
+    """Maintains one node's index. Thread-safe. Until `start` is called, checks build every index inline."""
 
     def __init__(
         self,
@@ -116,20 +116,20 @@ class ListIndexer(Background):
         super().__init__("lists", postpone_seconds=RETRY_SECONDS)
         self.clock = clock or LocalClock()
         self.speak = True
-        """False if there is certainly no entry."""
+        """False if the lists are known to be empty."""
         self._host = host
         self._brief_reads = brief_reads or BriefReads()
         self._is_tick_thread = is_tick_thread
-        # Both locks are reentrant, because a signal's handler may make a call within a call.
-        self._lock = threading.RLock()  # Held only for moments, since the tick thread makes checks, too.
-        self._building = threading.RLock()  # Keeps threads from repeating a long build. Checks do without it.
+        # Both locks are reentrant, because a signal handler may call in during a call.
+        self._lock = threading.RLock()  # Held only briefly, because the tick thread also runs checks.
+        self._building = threading.RLock()  # Keeps threads from duplicating a long build. Checks skip it.
         self._contents = Contents(-1, [], {}, KeyedEntries(()), ListIndex((), 0))
         self._delimiters = ""
         # Each change replaces the token `_applied`. The index is current while `_indexed` is the same object.
         self._applied = object()
         self._indexed = object()
         self._least_revision = -1  # An index of an earlier revision is outdated.
-        self._own_revision = -1  # The latest change of this node whose call has returned.
+        self._own_revision = -1  # This node's latest change whose call has returned.
         self._handover: _Handover | None = None
         self._retry_at = 0.0
         self._expiry_check_at: float | None = None
@@ -138,23 +138,23 @@ class ListIndexer(Background):
     # ---- For checks
 
     def index(self) -> ListIndex:
-        """Return the index for a check, or `NOT_READY`. This waits only after a change or an expiry, and briefly."""
+        """Return the index for a check, or `NOT_READY`. Blocks only briefly, and only after a change or an expiry."""
         if self.speak and self.due:
             self.refresh()
-            if self._is_outdated() and self._handover is None and self.due:  # Further changes have come meanwhile.
+            if self._is_outdated() and self._handover is None and self.due:  # More changes arrived meanwhile.
                 self.refresh()
         contents = self._contents
         return contents.lookup if contents.revision >= self._least_revision else NOT_READY
 
     @property
     def due(self) -> bool:
-        """True if `refresh` has something to do."""
+        """Whether `refresh` has work to do."""
         if self._indexed is not self._applied:
             return time.monotonic() >= self._retry_at
         return self._expiry_check_at is not None and time.monotonic() > self._expiry_check_at
 
     def refresh(self) -> None:
-        """Index the entries that are in force now. If that fails or takes long, the previous index stays for now."""
+        """Index the entries currently in force. If that fails or takes too long, the previous index stays in use."""
         handover = self._update_or_hand_over()
         if handover is not None and (left := handover.until - time.monotonic()) > 0 and not self._is_tick_thread():
             handover.done.wait(left)
@@ -182,7 +182,7 @@ class ListIndexer(Background):
     # ---- For callers that may wait
 
     def read(self, consistency: Consistency = "local") -> tuple[Contents, int]:
-        """Return the current lists and the present time. Raises `Unavailable`."""
+        """Return the current lists and the current time. Raises `Unavailable` if they cannot be read."""
         return self._read(limits.CALL_SECONDS, consistency, is_brief=False)
 
     def wait_ready(self, seconds: float) -> None:
@@ -197,12 +197,12 @@ class ListIndexer(Background):
         """Make sure that the next check sees a change that this node has just committed."""
         self._note_change()  # The result of a command may come before the notification.
         if may_be_large or self._handover is not None or _is_large(self._contents.files):
-            with suppress(*CANNOT_DECIDE):  # The change has been made all the same.
+            with suppress(*CANNOT_DECIDE):  # The change is committed regardless.
                 self._update(limits.CALL_SECONDS, is_brief=False)
         self._own_revision = max(self._own_revision, revision)
 
     def use_delimiters(self, delimiters: str) -> None:
-        """Let each of these signs begin a recipient's extension, besides `+`."""
+        """Set the characters that start a recipient's extension, in addition to `+`."""
         if delimiters != self._delimiters:
             self._delimiters = delimiters
             self._note_change()
@@ -236,7 +236,7 @@ class ListIndexer(Background):
         return UNTIL_WOKEN
 
     def _update(self, deadline: float, *, is_brief: bool) -> None:
-        """Bring the index up to date, and note until when it is current."""
+        """Bring the index up to date, and schedule the next check for expired entries."""
         applied = self._applied  # Taken before the read, so that a change during it is not lost.
         _, now = self._read(deadline, "local", is_brief=is_brief)
         with self._lock:
@@ -254,7 +254,7 @@ class ListIndexer(Background):
                 self._handover = None
 
     def _read(self, deadline: float, consistency: Consistency, *, is_brief: bool) -> tuple[Contents, int]:
-        """Return the lists and the present time. With `is_brief` this may raise `_TooMuchWork`."""
+        """Return the lists and the current time. With `is_brief`, this may raise `_TooMuchWork`."""
         known = self._contents
         stored = self._host.query(
             NAME, partial(self._read_stored, known, is_brief), consistency=consistency, deadline=deadline
@@ -273,7 +273,7 @@ class ListIndexer(Background):
         return self._contents, stored.reading.now
 
     def _read_stored(self, known: Contents, is_brief: bool, tables: ReadTables, now: int) -> _Stored | None:
-        """Read on the tick thread. Return None if `is_brief` is set, and large lists have to be indexed."""
+        """Read the tables, on the tick thread. Return None if `is_brief` is set and large lists need indexing."""
         revision, reading = machine.read_revision(tables), self.clock.read(now)
         if known.is_current(revision, reading, self._delimiters):
             return _Stored(revision, reading, {file: [] for file in known.files})
@@ -293,7 +293,7 @@ class ListIndexer(Background):
     def _build(
         self, known: Contents, stored: _Stored, entries: list[ListEntry], before_compiling: Callable[[int], None]
     ) -> None:
-        """Build and publish an index. It takes over the files and expressions that have not changed."""
+        """Build and publish an index, reusing the files and expressions that have not changed."""
         latest, delimiters = self._contents, self._delimiters
         indexed = known.files | latest.files
         files = {file: indexed.get(file) or KeyedEntries.from_file(file, parts) for file, parts in stored.parts.items()}
@@ -323,7 +323,7 @@ def _is_large(files: Collection[ListFile]) -> bool:
 
 
 def _is_far_behind(indexed: int, stored: int, tables: ReadTables, now: int) -> bool:
-    """Return True if an index of the revision `indexed` lacks more than the latest changes."""
+    """Return True if an index at revision `indexed` is missing more than just recent changes."""
     if indexed < 0 or (indexed == 0 and stored > 1):  # The node has just started, or just joined.
         return stored > 0
     missing = machine.read_changes(tables, indexed, 1)

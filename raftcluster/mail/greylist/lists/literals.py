@@ -1,7 +1,7 @@
-r"""Rules out regular expressions by the literal text that they require, without running them.
+r"""A prefilter that rules out regular expressions by the literal text that they require, without running them.
 
-`/^mx\d+\.example\.(com|net)$/` matches only texts that contain both `mx` and `.example.`. One pass of RE2 over a new
-name costs up to 40 us for 1,000 expressions, which is too much for a burst of checks if there are 100,000.
+`/^mx\d+\.example\.(com|net)$/` matches only strings that contain both `mx` and `.example.`. One RE2 pass over a new
+name costs up to 40 us per 1,000 expressions, which is too slow for a burst of checks against 100,000 expressions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ GRAM: Final = 4
 """The length of the substrings (n-grams) by which expressions are looked up."""
 
 _DOT: Final = "\1"
-"""Stands for a literal dot while an expression is taken apart. A dot itself then stands for anything unknown."""
+"""Placeholder for a literal dot while an expression is analyzed. A plain dot then stands for anything unknown."""
 _ESCAPED: Final = {r"\.": _DOT, r"\-": "-", r"\@": "@"}
 _UNSURE: Final = re.compile(r"\\Q|\(\?[^:]|-\[:|[^ -~]")
 _ESCAPE_OR_CLASS: Final = re.compile(
@@ -28,9 +28,9 @@ _LITERAL: Final = re.compile(rf"[a-z0-9@_{_DOT}-]+")
 
 
 def required_literals(pattern: str) -> tuple[str, ...]:
-    """Return substrings in lower case that each text has which a valid expression matches.
+    """Return lowercase substrings that must occur in every string that a valid expression matches.
 
-    The result is empty when in doubt, and if none of them has `GRAM` characters.
+    The result is empty if the analysis is unsure, or if no substring has at least `GRAM` characters.
     """
     if _UNSURE.search(pattern):
         return ()
@@ -50,11 +50,11 @@ def grams_of(text: str) -> set[str]:
 
 
 Filed = dict[str, tuple[tuple[str, ...], ...]]
-"""The required literals of expressions, by one n-gram of each expression."""
+"""The required literals of expressions, indexed by one n-gram of each expression."""
 
 
 def file_by_gram(expressions: Iterable[tuple[str, ...]]) -> Filed:
-    """File the `required_literals` of each expression under its rarest n-gram, so that `.com` and the like find few."""
+    """Index each expression's `required_literals` by their rarest n-gram, so that `.com` and the like hit few."""
     grams = {literals: set().union(*map(grams_of, literals)) for literals in expressions}
     counts = Counter(chain.from_iterable(grams.values()))
     filed: Filed = {}
@@ -65,10 +65,10 @@ def file_by_gram(expressions: Iterable[tuple[str, ...]]) -> Filed:
 
 
 class LiteralFilter:
-    """Finds the groups of expressions that may match a text."""
+    """Finds the groups of expressions that may match a string."""
 
     def __init__(self, groups: Sequence[Filed]) -> None:
-        """An empty group stands for expressions without required literals, and is always found."""
+        """Index the groups. An empty group stands for expressions without required literals, and always matches."""
         self._groups = groups
         self._always = [number for number, filed in enumerate(groups) if not filed]
         self._numbers: dict[str, tuple[int, ...]] = {}
@@ -77,7 +77,7 @@ class LiteralFilter:
                 self._numbers[gram] = (*self._numbers.get(gram, ()), number)
 
     def candidates(self, text: str) -> set[int]:
-        """Return the numbers of the groups in which the text has all required literals of some expression."""
+        """Return the indexes of the groups that have an expression whose required literals all occur in `text`."""
         text = text.casefold()
         found = set(self._always)
         for gram in grams_of(text):

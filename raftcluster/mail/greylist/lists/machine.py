@@ -1,4 +1,4 @@
-"""The replicated lists of the greylist.
+"""The replicated state machine for the greylist's lists.
 
 Tables
     entries   list (opt, rule) + / + kind + / + pattern -> [effect, comment, author, node, added, expires or None]
@@ -6,14 +6,14 @@ Tables
     state     "revision" -> the number of changes; "entries" -> the number of entries, including expired ones
     and those of `file_tables`
 
-Commands, each executed as a whole or not at all
+Commands, each applied atomically
     ["add", [[effect, kind, pattern, comment, lifetime in ms or None], ...], author, node, reason, replace] -> revision
     ["remove", [[list, kind, pattern], ...], author, node, reason]                                          -> revision
     ["upload", version, number, part]                                                                       -> None
     ["import", name, previous version, version, [[what, entries, number], ...], author, node, reason]       -> revision
 
-Patterns come in normal form. Expired entries are ignored, and deleted only when entries are added to nearly full lists,
-so that lists at rest cost a log entry nothing.
+Patterns arrive in normal form. Expired entries are ignored, and are deleted only when entries are added to nearly full
+lists, so that unchanged lists add no work to a log entry.
 """
 
 from __future__ import annotations
@@ -43,23 +43,23 @@ NAME: Final = "lists"
 ENTRIES: Final = "entries"
 CHANGES: Final = "changes"
 FEATURE: Final = "raftcluster.greylist-list-files"
-"""Imported files and wide patterns need this feature."""
+"""The feature required for imported files and wide patterns."""
 
 ENTRIES_MAX: Final = 10_000
-"""The lists take this many entries besides those of files. Every node reads them all again after a change."""
+"""Maximum number of entries, not counting imported files. Every node rereads all of them after a change."""
 CHANGE_ENTRIES: Final = 20
-"""A `ListChange` names at most this many of its entries."""
+"""Maximum number of entries that a `ListChange` lists individually."""
 COMMAND_ENTRIES: Final = 500
-"""One command has at most this many entries, which bounds its size and the work of `apply`."""
+"""Maximum number of entries in one command, which bounds its size and the work of `apply`."""
 LIFETIME_MAX: Final = 10 * 365 * 86_400_000
-"""The longest lifetime of an entry is ten years, here in milliseconds."""
+"""Maximum lifetime of an entry, in milliseconds: ten years."""
 
 _REVISION: Final = b"revision"
 _HELD: Final = b"entries"
 
 
 class ListChange(NamedTuple):
-    """One change of the lists."""
+    """One change to the lists."""
 
     revision: int
     what: str
@@ -67,7 +67,7 @@ class ListChange(NamedTuple):
     entries: list[list[str]]
     """The first `CHANGE_ENTRIES` entries of the change, each as [effect, kind, pattern, comment]."""
     number: int
-    """The number of all entries in the change."""
+    """The total number of entries in the change."""
     author: str
     node: str
     reason: str
@@ -113,7 +113,7 @@ class ListsMachine(GatedMachine):
         return revision
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Do nothing, because expired entries are deleted only when room is needed."""
+        """Do nothing, because expired entries are deleted only when space is needed."""
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
         if table == STATE:
@@ -216,7 +216,7 @@ def _remove(tables: Tables, time: int, items: list[Value]) -> tuple[int, list[li
 
 
 def _delete_expired(tables: Tables, time: int) -> int:
-    """Delete expired entries if the lists are nearly full. Returns their number."""
+    """Delete expired entries if the lists are nearly full, and return how many were deleted."""
     if read_number(tables, _HELD) + COMMAND_ENTRIES <= ENTRIES_MAX:
         return 0
     expired = [key for key, row in tables.scan(ENTRIES, limit=ENTRIES_MAX) if not _entry(key, row).alive(time)]
@@ -239,7 +239,7 @@ def _put_change(tables: Tables, revision: int, row: list[Value]) -> None:
 
 
 def _check_change(change: Value) -> None:
-    """Raise `Rejected` unless these are `what`, `entries` and `number` of a `ListChange`."""
+    """Raise `Rejected` unless `change` is the [what, entries, number] of a valid `ListChange`."""
     match change:
         case ["added" | "removed", list(named), int(number)] if 0 < len(named) <= min(number, CHANGE_ENTRIES):
             if all(type(entry) is list and list(map(type, entry)) == 4 * [str] for entry in named):

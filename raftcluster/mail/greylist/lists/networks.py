@@ -18,7 +18,7 @@ BITS: Final = {4: 32, 6: 128}
 
 
 def is_plain_network(text: str) -> bool:
-    """Return True only for a network in normal form."""
+    """Return True if `text` is known to be a network in normal form."""
     address, _, length = text.partition("/")
     family, bits = (AF_INET, 32) if "." in address else (AF_INET6, 128)
     try:
@@ -32,9 +32,9 @@ def is_plain_network(text: str) -> bool:
 
 
 def by_prefix(by_address: Mapping[str, T], version: int, shift: int) -> dict[int, T]:
-    """Return the values by their address as a number, without its last `shift` bits.
+    """Rekey `by_address` by network prefix: each address as an integer, without its last `shift` bits.
 
-    Malformed addresses are left out.
+    Malformed addresses are skipped.
     """
     family = AF_INET if version == 4 else AF_INET6
     from_bytes = int.from_bytes

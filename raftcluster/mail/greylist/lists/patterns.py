@@ -1,4 +1,4 @@
-"""Patterns as operators write them, and as they are compared.
+"""Conversion of patterns from the form that operators write to the form in which they are compared.
 
 `apply` must not use this module, because its results depend on the node's versions of RE2 and Unicode.
 """
@@ -14,11 +14,11 @@ from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.expressions import find_problem
 
 NUMBERS: Final = {str(number): number for number in range(256)}
-"""Looking up an octet or a prefix length here is stricter and faster than calling `int`."""
+"""Lookup table for parsing an octet or a prefix length. Stricter and faster than `int`."""
 
 
 def to_pattern(kind: str, written: object) -> str:
-    """Return the normal form of any pattern. Raises `Rejected`."""
+    """Return the normal form of any pattern, including a wide one. Raises `Rejected` if it is invalid."""
     pattern = rules.wide_pattern(kind, written)
     if pattern is None:
         if isinstance(written, str) and rules.is_expression(written) and kind not in rules.EXPRESSION_KINDS:
@@ -51,12 +51,12 @@ def to_number(address: str) -> tuple[int, int]:
 
 
 def covering_addresses(address: str, delimiters: str = "") -> tuple[str, ...]:
-    """Return the literal patterns that match an address, the most specific first.
+    """Return the literal patterns that match an address, most specific first.
 
-    For `u+x@d` these are `u+x@d`, `u@d`, `u+x@` and `u@`. Each of `delimiters` begins an extension, as `+` does.
+    For `u+x@d` these are `u+x@d`, `u@d`, `u+x@` and `u@`. Each character in `delimiters` starts an extension, like `+`.
     """
     local, at, domain = address.rpartition("@")
-    if not at:  # This is the null sender, or an address such as `postmaster` that needs no domain.
+    if not at:  # The null sender, or an address such as `postmaster` that needs no domain.
         return (f"{address}@",) if address else ("<>",)
     if delimiters and (ends := [place for sign in f"+{delimiters}" if (place := local.find(sign)) > 0]):
         users = [local, *(local[:end] for end in sorted(ends, reverse=True))]

@@ -1,7 +1,7 @@
-"""Patterns that are valid here, and do not match what they would in Postfix or postgrey.
+"""Warnings for patterns that are valid here, but match different mail than they would in Postfix or postgrey.
 
-A regular expression is judged by an example of what it matches. If checks see that example in a form which the
-expression does not match, the warning names the example.
+A regular expression is tested with a generated example of what it matches. If checks normalize that example to a form
+that the expression no longer matches, the warning quotes the example.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftcluster.mail.greylist.machine.rules import normal_sender
 _ATOM: Final = re.compile(
     r"(\(\?[a-zA-Z]*:|\[\^?\]?(?:\[:\w+:\]|\\.|[^]\\])*\]|\\.|.)(?:([?*])|\+|\{([0-9]{1,3})[,0-9]*\})?\??"
 )
-"""This matches one character, class or parenthesis of a regular expression, with its repetition."""
+"""Matches one character, class or parenthesis of a regular expression, with its quantifier."""
 _OTHER_SYNTAX: Final = {
     r"(?<!\\)\{,[0-9]+\}": "{,N} is no repetition here: write {0,N}",
     r"\\<[\w(\[](?!.*\\>\$)|(?<=[\w)\]])\\>(?!\$)": r"\< and \> are no word boundaries here: write \b",
@@ -27,7 +27,7 @@ _ADDRESS: Final = re.compile(r"[0-9]+\.[0-9.]*|[0-9a-f]*:[0-9a-f:]*", re.IGNOREC
 
 
 def list_warning(kind: str, pattern: str) -> str:
-    """Tell whether a valid entry of the greylist's lists matches other mail than it seems to.
+    """Return a warning if a valid list entry matches different mail than it appears to.
 
     Args:
         kind: The kind of the entry, such as `sender` or `client-name`.
@@ -60,7 +60,7 @@ def list_warning(kind: str, pattern: str) -> str:
 
 
 def _example(expression: str) -> str:
-    """Make up a short text that the expression probably matches, from its first alternatives and fewest repetitions."""
+    """Generate a short string that the expression probably matches, using first alternatives and minimal repeats."""
     groups = [[""]]
     for atom, optional, least in _ATOM.findall(expression[1:-1].replace("(?i)", "")):
         if atom.startswith("("):

@@ -1,4 +1,4 @@
-"""The greylist's lists in another process."""
+"""Access to the greylist's lists from another process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CALLS: Final = CallTable()
 
 
 class RemoteLists(ApiPart):
-    """`Greylist.lists` in another process."""
+    """Proxy for `Greylist.lists` in another process."""
 
     add, aadd = CALLS.call("greylist.lists.add", GreylistLists.add, right="change")
     add_all, aadd_all = CALLS.call("greylist.lists.add_all", GreylistLists.add_all, right="change")

@@ -7,23 +7,24 @@ client             ``192.0.2.0/24``, an address  the client's address; IPv4 mapp
 client-name        ``example.org``               the client's verified host name: this name and all below it
 sender             ``user@example.org``, ``<>``  the envelope sender in its normal form (`greylist.machine.rules`)
 sender-domain      ``example.org``               this domain and all below it
-recipient          ``user@example.org``          this recipient, also with a ``+extension`` that the pattern has not
+recipient          ``user@example.org``          this recipient, also with a ``+extension`` that the pattern lacks
 recipient-domain   ``example.org``               this domain and all below it
 =================  ============================  ==================================================================
 
-*Wide* patterns need a feature. ``*`` is every client, while ``0.0.0.0/0`` and ``::/0`` are those of one IP version.
-``user@`` is a sender or recipient at every domain. ``/.../`` is a regular expression for a client name, sender or
-recipient. A client without a verified name has the name ``unknown``.
+*Wide* patterns need a feature. ``*`` matches every client, while ``0.0.0.0/0`` and ``::/0`` match all clients of one IP
+version. ``user@`` matches a sender or recipient at any domain. ``/.../`` is a regular expression for a client name,
+sender or recipient. A client without a verified name has the name ``unknown``.
 
-With the effect *allow* mail is never greylisted. With *greylist* it always is, whatever else would exempt it.
-Recipients have two more effects. With *opt-out* their mail is not greylisted. With *opt-in* it is, even where the
-domain has opted out or the setting `recipients` requires an opt-in.
+With the effect *allow*, mail is never greylisted. With *greylist* it always is, even if something else would exempt it.
+There are two more effects for recipients. With *opt-out*, their mail is not greylisted. With *opt-in* it is, even if
+the domain has opted out or the setting `recipients` requires an opt-in.
 
-Opt-in and opt-out come first: the most specific entry about the recipient decides. Then the most specific entry about
-each of client, client name, sender and recipient counts; among these greylist goes before allow. The whole address or
-name is the most specific, then ``user@``, then an expression, then a long domain before a short one.
+Opt-in and opt-out are evaluated first, and the most specific entry for the recipient decides. Next, the most specific
+entry is chosen for each of client, client name, sender and recipient; among these, greylist takes precedence over
+allow. A complete address or name is the most specific, then ``user@``, then an expression, then domains from longest to
+shortest.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -58,21 +59,21 @@ EVERYBODY: Final = "*"
 NO_NAME: Final = "unknown"
 
 PATTERN_BYTES: Final = 320
-"""A pattern has room for a local part of 64 bytes, an @, and a domain of 255 bytes (RFC 5321, 4.5.3.1)."""
+"""Maximum length of a pattern: a 64-byte local part, an @, and a 255-byte domain (RFC 5321, 4.5.3.1)."""
 LABEL_BYTES: Final = 63
-"""A label of a domain is at most this long (RFC 1035, 2.3.4)."""
+"""Maximum length of a domain label (RFC 1035, 2.3.4)."""
 COMMENT_CHARACTERS: Final = 500
 _MAPPED_BITS: Final = 96
-"""IPv4 addresses are mapped into the IPv6 network ::ffff:0:0/96."""
+"""Prefix length of ::ffff:0:0/96, the network of IPv4-mapped IPv6 addresses."""
 _MAPPED: Final = 0xFFFF << 32
 _LOCAL_PART: Final = re.compile(r"([^ @*<>]+)@\*?")
 _HIDDEN: Final = re.compile(
     r"[\x00-\x1f\x7f-\xa0\xad\u061c\u1680\u180e\u2000-\u200f\u2028-\u202f\u205f-\u206f\u3000\ud800-\udfff\ufeff"
     r"\ufff9-\ufffb\U000e0000-\U000e007f]"
 )
-"""This matches control characters, unusual spaces and changes of direction.
+"""Matches control characters, unusual spaces and bidirectional controls.
 
-They are listed by number, because `isprintable` differs between Python versions, and `apply` must not.
+They are listed by code point, because `isprintable` differs between Python versions and `apply` must be deterministic.
 """
 
 
@@ -86,12 +87,12 @@ class ListEntry(NamedTuple):
     comment: str
     author: str
     node: str
-    """The name of the node on which it was added."""
+    """The name of the node on which the entry was added."""
     added: int
     expires: int | None
     """The time at which the entry expires, or None if it never does."""
     file: str = ""
-    """The name of the file that it was imported with, if any."""
+    """The name of the file that the entry was imported from, if any."""
 
     @property
     def list(self) -> str:
@@ -106,7 +107,7 @@ class ListQuery(NamedTuple):
     """The parts of a mail that entries are compared with, in normal form."""
 
     client: str
-    """An IP address."""
+    """The client's IP address."""
     name: str
     """The client's verified host name, or empty."""
     sender: bytes
@@ -114,7 +115,7 @@ class ListQuery(NamedTuple):
 
 
 def list_of(effect: str) -> str:
-    """Return the list that has entries with this effect."""
+    """Return the name of the list that holds entries with this effect."""
     return "opt" if effect in OPTS else "rule"
 
 
@@ -133,7 +134,7 @@ def check_effect(effect: object, kind: object, gate: FeatureGate = OPEN) -> None
 
 
 def normal_pattern(kind: str, pattern: object) -> str:
-    """Return the normal form of a pattern, or raise `Rejected`. Normalising twice changes nothing."""
+    """Return the normal form of a pattern, or raise `Rejected`. Idempotent."""
     if type(pattern) is not str:
         raise _wrong(kind, pattern, "is no text", "write it as text")
     try:
@@ -195,12 +196,12 @@ def is_printable(text: str) -> bool:
 
 
 def normal_name(name: str | None) -> str:
-    """Return the normal form of a client's host name. The result is empty for none, and for Postfix's `unknown`."""
+    """Return the normal form of a client's host name, or an empty string if it is missing or Postfix's `unknown`."""
     return "" if not name or name == NO_NAME else _fold(name.rstrip("."))
 
 
 def domain_of(address: bytes) -> str:
-    """Return the domain of an address in normal form, or an empty text. Invalid UTF-8 matches no pattern."""
+    """Return the domain of a normalized address, or an empty string. Invalid UTF-8 matches no pattern."""
     return address.rpartition(b"@")[2].decode("utf-8", "replace") if b"@" in address else ""
 
 

@@ -1,9 +1,9 @@
-"""Reads a line of a list as the row of a spreadsheet, and finds the rows that may mean something else.
+"""Parses a list line as a spreadsheet row, and detects ambiguous rows.
 
-In other lists a semicolon begins a comment. So a cell counts as the action only if it can be nothing else:
+In other list formats a semicolon starts a comment, so a cell counts as the action only if it can be nothing else:
 
     news.example;Newsletter;greylist         has the action greylist
-    spam.example;REJECT too much spam        has an action of Postfix's, for which the line is skipped
+    spam.example;REJECT too much spam        has a Postfix action, so the line is skipped
     a.example;greylisting breaks them        has a comment, and gets a warning
 """
 
@@ -21,7 +21,7 @@ _OTHER_WORDS: Final = "blacklist|dunno|reject|defer|discard|hold|deny|block"
 _ACTION_WORD: Final = f"(?i:{_ALLOWING_WORDS}|{_GREYLISTING_WORDS}|{_OTHER_WORDS})"
 _ACTION: Final = re.compile(rf"{_ACTION_WORD}|(?:REJECT|DEFER|DISCARD|HOLD)\s.*")
 _LEADING_ACTION: Final = re.compile(rf'^("?) *{_ACTION_WORD} *\1[;,]')
-"""Either separator ends an action that follows the pattern, as in `a.example;greylist, since May`."""
+"""Matches an action right after the pattern, ended by either separator, as in `a.example;greylist, since May`."""
 _ALLOWING: Final = re.compile(_ALLOWING_WORDS, re.IGNORECASE)
 _REFUSAL: Final = rf"(?:{_OTHER_WORDS})(?:ed|_\w+)?|denied|[45]\d\d"
 _AGAINST_ALLOWING: Final = re.compile(
@@ -30,22 +30,22 @@ _AGAINST_ALLOWING: Final = re.compile(
 _AGAINST_GREYLISTING: Final = re.compile(rf"(?:(?:{_ALLOWING_WORDS})(?:t?ed)?|{_REFUSAL})\b", re.IGNORECASE)
 _LIKE_A_PATTERN: Final = re.compile(r"\S+[.:]\S+")
 _ROW_CHARACTERS: Final = 4_096
-"""The cells are read from this much of a line."""
+"""Number of characters of a line that are split into cells."""
 
 
 class Row(NamedTuple):
-    """Holds the cells of a line."""
+    """A line, split into its pattern and further cells."""
 
     pattern: str
     cells: list[str]
-    """These are the cells after the pattern, without their quotes."""
+    """The cells after the pattern, without their quotes."""
     action_column: int | None
-    """This is the position in `cells` of the action, or None if no cell is certain to be one."""
+    """The index of the action in `cells`, or None if no cell is clearly an action."""
     is_cut: bool
-    """This is true if the last cell goes on in the next line."""
+    """Whether the last cell continues on the next line."""
 
     def doubt(self, *, is_allowed: bool) -> str:
-        """Return why the row may not be meant as it is taken, or an empty text."""
+        """Return a warning if the row may not mean what it was parsed as, or else an empty string."""
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
         for cell in self.cells:
             if contradiction.match(cell):
@@ -70,14 +70,14 @@ def read_row(line: str) -> Row | None:
     # The added line break stays in the last cell only if its quotes are still open.
     written = next(csv.reader([f"{rest}\n"], delimiter=found["separator"], skipinitialspace=True))
     cells = [cell.strip() for cell in written]
-    # A semicolon between spaces begins a comment, and a tab is white space in Postfix's tables.
+    # A semicolon between spaces starts a comment, and a tab is whitespace in Postfix's tables.
     is_other_syntax = found["separator"] == "\t" or (found["gap"] and rest.startswith(" "))
     action_column = None if is_other_syntax else _action_column(cells)
     return Row(found["pattern"], cells, action_column, is_cut=any(cell.endswith("\n") for cell in written))
 
 
 def _action_column(cells: list[str]) -> int | None:
-    """Return the position of the first action. An OK in a later column is none, since it may be about anything."""
+    """Return the index of the first action. An OK counts only in the first cell; later it could mean anything."""
     for column, cell in enumerate(cells):
         if _ACTION.fullmatch(cell) and (column == 0 or not _ALLOWING.fullmatch(cell)):
             return column
@@ -85,7 +85,7 @@ def _action_column(cells: list[str]) -> int | None:
 
 
 def unknown_actions(rows: dict[int, Row]) -> Iterator[tuple[int, str]]:
-    """Yield the number of each row that has other text where the others have their action, with a warning."""
+    """Yield (line number, warning) for each row with unrecognized text in a column where other rows have actions."""
     columns = sorted({row.action_column for row in rows.values() if row.action_column is not None})
     for number, row in rows.items():
         cells = [row.cells[column] for column in columns if column < len(row.cells)]

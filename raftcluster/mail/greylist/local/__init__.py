@@ -1,4 +1,4 @@
-"""The node decides by a table of its own, without a quorum or while `replicate` is off. Begin with `decisions`.
+"""Local greylisting from the node's own table, used without a quorum or while `replicate` is off.
 
-`records` has that table, and `clock` the time by which the node decides.
+Start with `decisions`. `records` implements the table, and `clock` provides the time for local decisions.
 """

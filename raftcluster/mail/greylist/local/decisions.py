@@ -1,19 +1,19 @@
-"""The decisions that this node makes alone.
+"""Greylist decisions that this node makes locally, without the cluster.
 
-It makes them while the cluster does not answer (`on_unavailable = local`), or always (`replicate = off`).
+They are used while the cluster does not answer (`on_unavailable = local`), or always (`replicate = off`).
 
-The rules are the same as in the cluster. A triplet's record is the node's own, joined with the cluster's as far as the
-node has applied it (`records`). The time is that of `clock`, which also runs at a node that was started
-without a quorum. A decision is returned once it is on this node's disk, and many share one write. A
-repetition in the same SMTP transaction gets the same answer.
+The rules are the same as in the cluster. A triplet's record is the node's local one, joined with the cluster's as far
+as the node has applied it (`records`). The time comes from `clock`, which also works on a node that started without a
+quorum. A decision is returned once it is on this node's disk, and many decisions share one write. A repeated check in
+the same SMTP transaction gets the same answer.
 
-When the cluster decides again, the node's records are merged into its tables in bounded commands
-(`machine.record_merge`) and then deleted here. Records that a check waits for go first, and clients and aliases last.
-The node counts checks under a label of its own, so that the join loses none of the cluster's counts. While `replicate`
-is off nothing is merged, and expired rows are deleted step by step.
+When the cluster is available again, the local records are merged into its tables in commands of bounded size
+(`machine.record_merge`), and then deleted locally. Records that a check is waiting for go first, and clients and
+aliases last. The node counts local checks under a separate label, so that the join loses none of the cluster's counts.
+While `replicate` is off, nothing is merged, and expired rows are deleted incrementally.
 
-One thread does the work. It starts with the first decision, or at once when there are rows to merge. `decide`,
-`merge_first` and `close` may be called from any thread.
+One background thread does the work. It starts with the first decision, or immediately if there are rows to merge.
+`decide`, `merge_first` and `close` may be called from any thread.
 """
 
 from __future__ import annotations
@@ -51,36 +51,36 @@ from raftcluster.mail.greylist.request import CheckRequest
 log = logging.getLogger("raftcluster.greylist")
 
 KEPT_MAX: Final = 1_000_000
-"""The node keeps at most this many records, about 500 MB. Further new triplets are deferred and not stored."""
+"""Maximum number of local records, about 500 MB. Further new triplets are deferred and not stored."""
 GROUP: Final = 256
-"""Lists of checks share one write to the disk until they have this many together."""
+"""Group commit size: lists of checks share one disk write until their total reaches this number."""
 WAITING_MAX: Final = 10_000
-"""If this many checks wait for the thread, further mail is deferred at once."""
+"""Queue capacity, in checks. While the queue is full, further mail is deferred immediately."""
 RETRY_SECONDS: Final = 1.0
-"""This much time passes between two attempts to merge."""
+"""Interval between merge attempts."""
 WANTED_SECONDS: Final = 0.05
-"""While a check waits for a merge, only this much time passes between two attempts."""
+"""Shorter interval between merge attempts, used while a check is waiting for a merge."""
 BATCH_BYTES: Final = 96 * limits.KIB
-"""A merge command is full when its rows have reached this size."""
+"""Total size of rows at which a merge command is full."""
 CLEAN_ROWS: Final = 64
-"""An idle thread checks this many rows for expiry each second. A busy one checks twice as many as it adds."""
+"""Rows per second that an idle thread checks for expiry. A busy thread checks twice as many as it adds."""
 REPEATED_MAX: Final = 10_000
-"""The outcomes of this many requests are kept, so that a repetition in an SMTP transaction gets the same answer."""
+"""Number of recent outcomes cached, so that a repeated check in an SMTP transaction gets the same answer."""
 
 STORE_ERRORS: Final = (Unavailable, OutcomeUnknown, Refusal)
-"""Errors of the node and of its own store, whatever the request."""
+"""Errors from the node or its local store that do not depend on the request."""
 
 LocalOutcome = CheckOutcome | None
-"""The outcome of a check is None if the node cannot decide, because its disk or its table is full."""
+"""The outcome of a local check, or None if the node cannot decide because its disk or its table is full."""
 OnDecided = Callable[[Sequence[LocalOutcome] | SettingsRevision], None]
-"""A callback that receives the outcomes of a list of checks, and must not block.
+"""Callback that receives the outcomes of a list of checks. Must not block.
 
-It receives the settings in force instead if the checks were made under older ones.
+If the checks were built under outdated settings, it receives the current settings instead.
 """
 OnMerged = Callable[[RaftclusterError | None], None]
-"""Receives None once the cluster has the triplet's record, or an error. Must not block."""
+"""Callback that receives None once the cluster has the triplet's record, or else an error. Must not block."""
 _Changes = Mapping[LocalTable[Any], Mapping[bytes, LocalRecord | ClientRecord | LocalAlias]]
-"""New values by their tables and keys."""
+"""New values, by table and key."""
 
 
 class CheckList(NamedTuple):
@@ -88,7 +88,7 @@ class CheckList(NamedTuple):
 
     size: int
     make_request: Callable[[int], CheckRequest]
-    """The background thread gets each check from this, by its index, because the caller may be the tick thread."""
+    """Builds the check at an index. Called on the background thread, because the submitter may be the tick thread."""
     on_decided: OnDecided
 
 
@@ -106,7 +106,7 @@ class _Batch(NamedTuple):
 
 
 class LocalDecisions(Background):
-    """Makes this node's own decisions on a background thread, and merges their records into the cluster's tables."""
+    """Decides checks locally on a background thread, and merges the resulting records into the cluster's tables."""
 
     def __init__(self, host: Host, rows: Rows, node: bytes, clock: LocalClock) -> None:
         super().__init__("greylist", first_pause=RETRY_SECONDS)
@@ -117,25 +117,25 @@ class LocalDecisions(Background):
         self._records = LocalTable(rows, b"greylist/", LocalRecord.decode)
         self._clients = LocalTable(rows, b"greylist-clients/", decode_client)
         self._aliases = LocalTable(rows, b"greylist-aliases/", LocalAlias.decode)
+        # Maps each merge command to the table whose rows it carries, in merge order.
         self._tables: dict[str, LocalTable[Any]] = {
             "merge": self._records,
             "clients": self._clients,
             "aliases": self._aliases,
         }
-        """Maps each merge command to the table whose rows it merges, in the order of merging."""
         self._jobs: SimpleQueue[CheckList | _MergeFirst | _Batch] = SimpleQueue()
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may call in during a call.
+        # Number of checks in `_jobs`. Guarded by `_lock`.
         self._queued_checks = 0
-        """This many checks are in the jobs. The lock guards the number."""
         self._troubles = QuietLog(log)
         # Only the background thread uses the following attributes.
         self._is_merging = False
+        # Triplets that checks are waiting for. They are merged first.
         self._awaited_merges: list[_MergeFirst] = []
-        """Checks wait for these triplets, so they are merged first."""
+        # Keyed by `CheckRequest.name`.
         self._recent_outcomes: OrderedDict[Hashable, CheckOutcome] = OrderedDict()
-        """The outcomes of recent checks, by `CheckRequest.name`."""
+        # The clock reading from the last read of the cluster's tables.
         self._time = ClockReading(now=0, certain=0)
-        """The clock at the last look at the cluster's tables."""
         if rows.begun:
             self._start()
 
@@ -144,9 +144,9 @@ class LocalDecisions(Background):
         return len(self._records)
 
     def decide(self, lists: Sequence[CheckList]) -> None:
-        """Decide about all these lists, or about none if too many checks wait already.
+        """Decide all of these lists of checks, or none of them if the queue is full.
 
-        The callback of each is called once, on the background thread or before this returns.
+        Each list's callback is called once, either on the background thread or before this method returns.
         """
         if not self._start(*lists):
             for each in lists:
@@ -154,7 +154,7 @@ class LocalDecisions(Background):
 
     @property
     def may_have_records(self) -> bool:
-        """False if all records are certainly merged."""
+        """False if all local records are known to be merged."""
         return self._records.may_have_rows
 
     def may_have(self, key: bytes) -> bool:
@@ -162,15 +162,15 @@ class LocalDecisions(Background):
         return self._records.may_have(key)
 
     def merge_first(self, key: bytes, end: float, on_merged: OnMerged) -> None:
-        """Merge the record of this triplet before all others, and call `on_merged` once.
+        """Merge this triplet's record ahead of all others, and call `on_merged` once.
 
-        The attempt ends at `end`, which is a moment of `time.monotonic`.
+        The attempt times out at `end`, a `time.monotonic` value.
         """
         if not self._start(_MergeFirst(key, end, on_merged)):
             on_merged(Unavailable("too many checks wait for what this node decided alone", subject=self._host.name))
 
     def find(self, request: CheckRequest) -> Own:
-        """Return the node's own records for a request."""
+        """Return the node's local records for a request."""
         related: list[tuple[bytes, bytes, LocalRecord | None]] = []
         for kind, key in ALIAS.iter_unpack(request.aliases):
             if kind in STORED:
@@ -182,7 +182,7 @@ class LocalDecisions(Background):
         return Own(self._records.find(request.key), client, related)
 
     def find_allowed_network(self, request: CheckRequest) -> None:
-        """Give a request the network of a former width, if this node has allowed that by its own count."""
+        """Switch a request to its network under a former prefix length, if this node has auto-allowed it locally."""
         if not (request.current.former_widths and request.current.counts_clients):
             return
 
@@ -193,7 +193,7 @@ class LocalDecisions(Background):
         request.prefer_allowed(allow)
 
     def close(self) -> None:
-        """Answer the waiting requests and end the thread. The records stay on the disk. A second call does nothing."""
+        """Answer the pending requests and stop the thread. The records stay on disk. Idempotent."""
         with self._lock:  # The lock ensures that no request is queued after the thread has emptied the queue.
             self._closed.set()
         super().close()
@@ -205,7 +205,7 @@ class LocalDecisions(Background):
                 return False
             try:
                 self.start()
-            except RuntimeError as error:  # The system has no more threads; the next request tries again.
+            except RuntimeError as error:  # The system is out of threads. The next request retries.
                 self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
                 return False
             for job in jobs:
@@ -239,7 +239,7 @@ class LocalDecisions(Background):
         self._resume_checks(self._awaited_merges, Unavailable("the node is closed", subject=self._host.name))
 
     def _take_jobs(self) -> tuple[list[CheckList], bool]:
-        """Take queued jobs until they have `GROUP` checks. Return those to decide, and whether a merge has failed."""
+        """Dequeue jobs until they add up to `GROUP` checks. Return the lists to decide, and whether a merge failed."""
         lists: list[CheckList] = []
         checks = 0
         has_merge_failed = False
@@ -275,7 +275,7 @@ class LocalDecisions(Background):
         job.on_merged(None)
 
     def _decide(self, jobs: list[CheckList]) -> int:
-        """Decide about lists of checks, write their records, then answer. Returns the number of new records."""
+        """Decide lists of checks, write their records, and then answer. Return the number of new records."""
         answers: list[Sequence[LocalOutcome] | SettingsRevision] = [[None] * job.size for job in jobs]
         added = 0
         try:
@@ -290,7 +290,7 @@ class LocalDecisions(Background):
                 self._recent_outcomes[name] = outcome
                 if len(self._recent_outcomes) > REPEATED_MAX:
                     self._recent_outcomes.popitem(last=False)
-        # The last two errors come from a damaged row in the cluster's tables.
+        # The last two errors come from a corrupt row in the cluster's tables.
         except (RaftclusterError, ValueError, cut_short) as error:
             self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
         finally:
@@ -299,7 +299,7 @@ class LocalDecisions(Background):
         return added
 
     def _look_up(self, requests: list[CheckRequest]) -> Applied:
-        """Read the clock, the settings and all that bears on these requests. Guessed times are corrected first."""
+        """Read the clock, the settings and all records relevant to `requests`. Correct any guessed times first."""
         for request in requests:
             self.find_allowed_network(request)
         own = {each: self.find(each) for each in requests}
@@ -315,7 +315,7 @@ class LocalDecisions(Background):
         return self._look_up(requests)
 
     def _corrected(self, correction: Correction) -> _Changes:
-        """Return the rows that have guessed times, in cluster time."""
+        """Return the rows that contain guessed times, converted to cluster time."""
         if not correction.shift:
             return {}
         log.info("the times of what this node decided alone move by %+d s to cluster time", correction.shift // 1000)
@@ -361,7 +361,7 @@ class LocalDecisions(Background):
         if kind == CORRESPONDENT:
             return CheckOutcome(check.ANSWER, True, 0, 0, 0)
         if kind and not passed:
-            began = min(began, first)  # Otherwise the merge would begin the wait again.
+            began = min(began, first)  # Otherwise the merge would restart the wait.
         action, first, expires, before, left, delayed = decide(
             first, expires, passed, now, request.waits, not request.sender
         )
@@ -372,7 +372,7 @@ class LocalDecisions(Background):
         nodes = tuple((node, *counters[node]) for node in sorted(counters))[:NODES_MAX]
         last = max(now, first)
         if not deferred and not current.replicate:
-            began = now  # The record was compared with all tombstones until now, and its wait is over.
+            began = now  # The record has been checked against all tombstones so far, and its wait is over.
         group.records[key] = LocalRecord(
             began, Record(first, last, max(expires, last), not deferred, nodes, request.triplet)
         )
@@ -385,7 +385,7 @@ class LocalDecisions(Background):
         return CheckOutcome(outcome, before, first, left, delayed)
 
     def _serve_client(self, request: CheckRequest, group: _Group) -> bool:
-        """Return True if the client is allowed. The node counts its mail only while triplets are not shared."""
+        """Return True if the client is auto-allowed. Its mail is counted locally only while `replicate` is off."""
         current = request.current
         now = group.applied.now
         if not request.may_be_allowed or not current.auto_allow:
@@ -410,16 +410,16 @@ class LocalDecisions(Background):
                 group.clients[key] = client._replace(sequence=since)
 
     def _merge(self) -> None:
-        """Submit a batch of records, or else of clients, or else of aliases, to the cluster if triplets are shared.
+        """Submit one batch to the cluster, if `replicate` is on: records first, then clients, then aliases.
 
         The result comes back as a job for this thread.
         """
         try:
             if not self._look_up([]).current.replicate:
-                self._resume_checks(self._awaited_merges, None)  # The check is submitted again, and decided here.
+                self._resume_checks(self._awaited_merges, None)  # The check is resubmitted, and decided locally.
                 self._remove_expired(CLEAN_ROWS)
                 return
-            if self._time.is_guess:  # A quorum that returns just now would take the guessed times.
+            if self._time.is_guess:  # A quorum that returned right now would store the guessed times.
                 return
             batch = self._next_batch()
         except STORE_ERRORS as error:
@@ -429,7 +429,7 @@ class LocalDecisions(Background):
         if batch is not None:
             try:
                 self._host.submit(NAME, batch.command, lambda _, error: self._queue(batch._replace(error=error)))
-            except STORE_ERRORS as error:  # The node has stopped for good.
+            except STORE_ERRORS as error:  # The node has stopped permanently.
                 self._queue(batch._replace(error=error))
             self._is_merging = True
 
@@ -450,16 +450,16 @@ class LocalDecisions(Background):
         return None
 
     def _on_merge_result(self, job: _Batch) -> bool:
-        """Delete the merged rows, and resume the checks that wait for them. Return True if the merge has failed."""
+        """Delete the merged rows, and resume the checks that were waiting for them. Return True if the merge failed."""
         table, rows, _, error = job
         self._is_merging = False
-        if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A repetition would be rejected, too.
+        if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A retry would be rejected too.
             log.error("the cluster does not take what the node decided alone, it is dropped: %s", error)
             error = None
         if error is None:
             try:
                 table.remove(rows)
-            except STORE_ERRORS as failure:  # The rows are merged again, which changes nothing.
+            except STORE_ERRORS as failure:  # The rows will be merged again, which is idempotent.
                 self._troubles.warning(f"what was merged cannot be removed: {failure}", "remove")
             else:
                 if table is self._records and not table.keys:
@@ -506,7 +506,7 @@ class _Group:
         """The outcomes of the group's checks, by `CheckRequest.name`."""
 
     def client(self, key: bytes) -> tuple[int, ClientRecord | None]:
-        """Return the time since which the node has counted the client by itself, and the client's record."""
+        """Return the time at which the node started counting the client locally, and the client's record."""
         if key in self.clients:
             return self.clients[key].sequence, self.clients[key]
         return self.applied.clients.get(key, (self.applied.now, None))

@@ -1,10 +1,10 @@
-"""The node's own tables for `decisions`, and their join with what the node has applied of the cluster's.
+"""The node's local tables for `decisions`, and their join with the cluster's tables as applied on this node.
 
     greylist/ + triplet key          -> `LocalRecord`
-    greylist-clients/ + client key   -> `ClientRecord`; its `sequence` is the time since which the node counts by itself
+    greylist-clients/ + client key   -> `ClientRecord`; its `sequence` is the time at which local counting started
     greylist-aliases/ + alias        -> `LocalAlias`
 
-Damaged rows are dropped, so that the others can be merged.
+Corrupt rows are dropped, so that the remaining rows can still be merged.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _ALIAS: Final = Struct(f">Q{KEY_BYTES}s")
 
 
 class Rows(Protocol):
-    """The node's own store: `storage.local.LocalStore`."""
+    """Interface to the node's local store, `storage.local.LocalStore`."""
 
     @property
     def begun(self) -> bool: ...
@@ -44,19 +44,19 @@ class Rows(Protocol):
 
 
 class Correction(NamedTuple):
-    """Turns the times that this node has guessed into cluster time. See `clock`."""
+    """Converts the times that this node guessed to cluster time. See `clock`."""
 
     since: int
-    """The times from this one on were guessed."""
+    """The earliest guessed time. Earlier times need no correction."""
     shift: int
-    """Cluster time is ahead of the guess by this many milliseconds."""
+    """Cluster time minus guessed time, in milliseconds."""
 
     def of_time(self, time: int) -> int:
-        """Return the cluster time of a moment in the past."""
+        """Convert a past timestamp to cluster time."""
         return time if time < self.since else max(1, time + self.shift)
 
     def of_record(self, own: LocalRecord) -> LocalRecord:
-        """Return the record in cluster time."""
+        """Return the record with its times converted to cluster time."""
         record = own.record
         last = self.of_time(record.last)
         first = min(self.of_time(record.first), last)
@@ -65,7 +65,7 @@ class Correction(NamedTuple):
         return LocalRecord(self.of_time(own.began), record._replace(first=first, last=last, expires=expires))
 
     def of_client(self, client: ClientRecord) -> ClientRecord:
-        """Return the client's record in cluster time."""
+        """Return the client's record with its times converted to cluster time."""
         last = self.of_time(client.last)
         return client._replace(
             last=last,
@@ -79,10 +79,10 @@ class Correction(NamedTuple):
 
 
 class LocalRecord(NamedTuple):
-    """A triplet's record that this node keeps by itself."""
+    """A triplet's record in this node's local table."""
 
     began: int
-    """The cluster time since which the node has kept this record."""
+    """The cluster time at which the node started keeping this record."""
     record: Record
 
     @property
@@ -94,12 +94,12 @@ class LocalRecord(NamedTuple):
 
     @classmethod
     def decode(cls, key: bytes, row: bytes) -> LocalRecord:
-        """Return the record in a row. Raises `ValueError` or `struct.error` if it is damaged."""
+        """Decode a row. Raises `ValueError` or `struct.error` if it is corrupt."""
         return cls(_BEGAN.unpack_from(row)[0], decode_record(key, row[_BEGAN.size :]))
 
 
 class LocalAlias(NamedTuple):
-    """An alias of a record that this node keeps by itself."""
+    """An alias in this node's local table."""
 
     expires: int
     key: bytes
@@ -109,19 +109,19 @@ class LocalAlias(NamedTuple):
 
     @classmethod
     def decode(cls, key: bytes, row: bytes) -> LocalAlias:
-        """Return the alias in a row. Raises `struct.error` if it is damaged."""
+        """Decode a row. Raises `struct.error` if it is corrupt."""
         return cls._make(_ALIAS.unpack(row))
 
 
 OwnRelated = Sequence[tuple[bytes, bytes, LocalRecord | None]]
-"""What the node's own tables have for the aliases of a check.
+"""The matches in the node's local tables for the aliases of a check.
 
-Each item has the kind of the alias, the key of its record, and that record unless it is merged already.
+Each item is (alias kind, record key, record). The record is None if it has already been merged.
 """
 
 
 class Own(NamedTuple):
-    """The node's own records that bear on a check."""
+    """The node's local records that are relevant to a check."""
 
     record: LocalRecord | None = None
     client: ClientRecord | None = None
@@ -139,40 +139,40 @@ R = TypeVar("R", bound=_Row)
 
 
 class LocalTable(Generic[R]):
-    """One of the node's own tables. Every method may raise the errors of the node's store.
+    """One of the node's local tables. Any method may raise the errors of the node's store.
 
-    It belongs to the thread of `decisions`. Other threads may call `len`, `may_have` and `find`.
+    Owned by the background thread of `decisions`. Other threads may call `len`, `may_have` and `find`.
     """
 
     def __init__(self, rows: Rows, prefix: bytes, decode: Callable[[bytes, bytes], R]) -> None:
         self._rows = rows
         self.prefix = prefix
         self._decode = decode
+        # The keys of all rows, or None until they have been read from disk.
         self._keys: dict[bytes, None] | None = None if rows.begun else {}
-        """The keys of all rows, or None until they have been read from the disk."""
+        # Keys that `remove_expired` has not reached yet.
         self._unchecked: list[bytes] = []
-        """Keys that `remove_expired` has not come to yet."""
 
     def __len__(self) -> int:
         return len(self._rows.keys(self.prefix)) if self._keys is None else len(self._keys)
 
     @property
     def may_have_rows(self) -> bool:
-        """False if the table is certainly empty. This reads nothing."""
+        """False if the table is known to be empty. Does not read from disk."""
         return self._keys is None or bool(self._keys)
 
     def may_have(self, key: bytes) -> bool:
-        """Return False if there is certainly no such row. This reads nothing."""
+        """Return False if the row is known not to exist. Does not read from disk."""
         return self._keys is None or key in self._keys
 
     def find(self, key: bytes) -> R | None:
-        """Return the value of a row, or None when there is none, or a damaged one."""
+        """Return the value of a row, or None if it is missing or corrupt."""
         row = self._rows.get(self.prefix + key) if self.may_have(key) else None
         return None if row is None else self._decode_if_intact(key, row)
 
     @property
     def keys(self) -> dict[bytes, None]:
-        """All keys in the order of their first writes."""
+        """All keys, in insertion order."""
         if self._keys is None:
             self._keys = dict.fromkeys(key[len(self.prefix) :] for key in self._rows.keys(self.prefix))
         return self._keys
@@ -193,22 +193,22 @@ class LocalTable(Generic[R]):
                 yield key, row, value
 
     def changed_by(self, change: Callable[[R], R]) -> dict[bytes, R]:
-        """Return the new values of all rows that `change` alters. They are not stored."""
+        """Return the new values of all rows that `change` alters, without storing them."""
         return {key: new for key, _, old in self.read(list(self.keys)) if (new := change(old)) != old}
 
     def has_room(self, key: bytes, most: int) -> bool:
-        """Return True if the table has this row, or fewer than `most`."""
+        """Return True if `key` already exists, or the table has fewer than `most` rows."""
         return key in self.keys or len(self.keys) < most
 
     def remove(self, batch: Mapping[bytes, bytes]) -> None:
-        """Delete these rows, but for those that have been written again."""
+        """Delete the rows in `batch`, except those that have been overwritten with a different value since."""
         same = [key for key, row in batch.items() if self._rows.get(self.prefix + key) == row]
         self._rows.write({self.prefix + key: None for key in same})
         for key in same:
             self.keys.pop(key, None)
 
     def remove_expired(self, now: int, most: int) -> None:
-        """Look at the next `most` rows, and delete the expired ones."""
+        """Check the next `most` rows, and delete the expired ones."""
         if not self._unchecked:
             self._unchecked = list(self.keys)
         keys = self._unchecked[-most:]
@@ -224,9 +224,9 @@ class LocalTable(Generic[R]):
 
 
 class Applied:
-    """The node's view for a group of checks at one moment: the cluster's tables as applied, joined with its own.
+    """The state that a group of checks is decided on: the cluster's applied tables, joined with the local ones.
 
-    It is made inside a `Host.query`.
+    Must be constructed inside a `Host.query`.
     """
 
     def __init__(self, requests: Mapping[CheckRequest, Own], tables: ReadTables, now: int) -> None:
@@ -235,9 +235,9 @@ class Applied:
         self.records: dict[bytes, tuple[int, Record | None]] = {}
         """The result of `living_record` for each triplet's key."""
         self.clients: dict[bytes, tuple[int, ClientRecord | None]] = {}
-        """The result of `living_client` for each client's key.
+        """The result of `living_client` for each client key.
 
-        Only clients that are believed to be allowed are looked up, unless the node counts all clients by itself.
+        Only clients that are believed to be auto-allowed are looked up, unless the node counts all clients locally.
         """
         self.related: dict[CheckRequest, Related] = {}
         tombstones = ActiveTombstones(tables, now)
@@ -252,9 +252,9 @@ class Applied:
 def living_record(
     tables: ReadTables, key: bytes, own: LocalRecord | None, tombstones: ActiveTombstones, now: int
 ) -> tuple[int, Record | None]:
-    """Return since when the node keeps its own record of a triplet, and that record joined with the cluster's.
+    """Return when the node started keeping a triplet's local record, and that record joined with the cluster's.
 
-    If `own` is missing, has expired or was forgotten, the result is `now` and the cluster's living record, if any.
+    If `own` is missing, expired or forgotten, return `now` and the cluster's unexpired record, if any.
     """
     record = read_record(tables, key)
     if record is not None and now >= record.expires:
@@ -267,7 +267,7 @@ def living_record(
 def living_related(
     tables: ReadTables, request: CheckRequest, own: OwnRelated, tombstones: ActiveTombstones, now: int
 ) -> Related:
-    """Return the records that the aliases of a check lead to, in the cluster's tables and the node's own."""
+    """Return the records that a check's aliases point to, in both the cluster's tables and the local ones."""
     related = read_related(tables, request.aliases, now)
     for kind, key, local in own:
         if (record := living_record(tables, key, local, tombstones, now)[1]) is not None:
@@ -278,9 +278,9 @@ def living_related(
 def living_client(
     tables: ReadTables, network: bytes, own: ClientRecord | None, tombstones: ActiveTombstones, now: int
 ) -> tuple[int, ClientRecord | None]:
-    """Return since when the node counts this client by itself, and its own record joined with the cluster's.
+    """Return when the node started counting a client locally, and the local record joined with the cluster's.
 
-    If `own` is missing, has expired or was forgotten, counting begins with the cluster's last write.
+    If `own` is missing, expired or forgotten, counting starts at the cluster's last write.
     """
     client = read_client(tables, network)
     if client is not None and now >= client.expires:

@@ -1,11 +1,11 @@
-"""Aliases: further keys by which a check finds the records of related triplets.
+"""Aliases: secondary keys through which a check finds the records of related triplets.
 
     aliases   alias (16) -> key of a record (16)
-    state     "aliases" -> their number
+    state     "aliases" -> number of aliases
 
-The node derives the aliases of a check (`request`); the state machine only follows them. An alias has neither addresses
-nor times: it counts while its record lives, and the expiry index deletes it afterwards. A triplet that was forgotten by
-name gains nothing from others.
+The node derives the aliases of a check (`request`); the state machine only follows them. An alias holds no addresses or
+timestamps: it is valid until its record expires, and the expiry index deletes it afterward. A triplet that was
+forgotten individually does not benefit from related records.
 """
 
 from __future__ import annotations
@@ -25,36 +25,36 @@ FEATURE: Final = FEATURES.feature_of["greylist table aliases"]
 COUNT: Final = b"aliases"
 
 ATTEMPT: Final = b"a"
-"""This alias finds the same mail from any host of a pool, in any spelling. Its wait and its pass are shared."""
+"""Alias kind for the same mail from any host of a pool, in any spelling. Such attempts share their wait and pass."""
 FORMER: Final = b"f"
-"""This alias finds the same mail under a former network width. It is the key of that record."""
+"""Alias kind for the same mail under a former network prefix length. The alias is the key of that record."""
 SENDER: Final = b"s"
-"""This alias finds other mail of the same sender and client to the recipient's domain.
+"""Alias kind for other mail from the same sender and client to the recipient's domain.
 
-If that mail has passed, this triplet passes and becomes known.
+If that mail has passed, the checked triplet passes and becomes known.
 """
 CORRESPONDENT: Final = b"c"
-"""The recipient has written to the sender, so this triplet passes, and leaves no record.
+"""Alias kind for a sender whom the recipient has written to. The triplet passes and leaves no record.
 
 The alias is the key of the correspondent's record.
 """
 VOUCHED: Final = b"v"
-"""SPF exempts the mail, which was deferred a moment ago, so this triplet passes and becomes known.
+"""Alias kind for mail that was just deferred but turns out to be exempt by SPF. The triplet passes and becomes known.
 
 The alias is the triplet's own key.
 """
 STORED: Final = frozenset((ATTEMPT, SENDER))
 ALIAS: Final = Struct(f"c{KEY_BYTES}s")
-"""A packed alias is its kind, followed by its key. A check may carry several in a row."""
+"""Layout of a packed alias: its kind, then its key. A check may carry several, concatenated."""
 
 Related = list[tuple[bytes, Record]]
-"""Living records, each with the kind of alias that has led to it."""
+"""Unexpired records, each with the kind of alias that led to it."""
 
 
 class Standing(NamedTuple):
-    """The arguments for `rules.decide`, and the kind of alias that they come from.
+    """The record state to pass to `rules.decide`, and the kind of alias that it came from.
 
-    The kind is empty if they come from the triplet's own record.
+    The kind is empty if the state comes from the triplet's own record.
     """
 
     first: int
@@ -64,9 +64,9 @@ class Standing(NamedTuple):
 
 
 def standing_of(own: Record | None, related: Related, now: int, waits: Waits) -> Standing:
-    """Return the best standing that a triplet can claim from its own record and the related ones.
+    """Return the most favorable state that a triplet can claim from its own record and the related ones.
 
-    A pass of the same mail goes before its longest wait, and a finished wait goes before a pass of other mail.
+    A pass of the same mail takes precedence over its longest wait, and a completed wait over a pass of other mail.
     """
     best = Standing(0, 0, False, b"")
     candidates = related if own is None or own.expires <= now else [(b"", own), *related]
@@ -84,9 +84,9 @@ def standing_of(own: Record | None, related: Related, now: int, waits: Waits) ->
 
 
 def read_related(tables: ReadTables, aliases: bytes, now: int, but: bytes = b"") -> Related:
-    """Return the living records that the packed `aliases` lead to.
+    """Return the unexpired records that the packed `aliases` point to.
 
-    A stored alias that leads to the key `but` is skipped.
+    A stored alias that points to the key `but` is skipped.
     """
     related: Related = []
     for kind, key in ALIAS.iter_unpack(aliases):
@@ -98,7 +98,7 @@ def read_related(tables: ReadTables, aliases: bytes, now: int, but: bytes = b"")
 
 
 def earned(aliases: bytes, passed: bool) -> list[bytes]:
-    """Return those of the packed `aliases` that are stored for a triplet after its check."""
+    """Return the subset of the packed `aliases` to store for a triplet after its check."""
     return [alias for kind, alias in ALIAS.iter_unpack(aliases) if kind == ATTEMPT or (passed and kind == SENDER)]
 
 

@@ -1,7 +1,8 @@
-"""Applies many checks in one call of the C extension, with the same rows and results as `GreylistMachine.apply`.
+"""Fast path that applies many checks in one call to the C extension.
 
-The batch stops before anything rare, and leaves it to `apply`: a malformed check or row, other settings, a forgotten
-triplet, a change of the allowed clients, or an expired record during training.
+The rows and results are the same as with `GreylistMachine.apply`. The batch stops at any rare case and leaves it to
+`apply`: a malformed check or row, a different settings revision, a forgotten triplet, a change to the allowed clients,
+or an expired record during training.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.native import kernel
 
 DirectTable = tuple[dict[bytes, bytes | None], dict[bytes, bytes | None], Any]
-"""A table in three layers, of which the first that has a key counts.
+"""A table as three layers. The first layer that contains a key wins.
 
-The first has the latest changes and takes the writes, the second has older changes, and the third is an object whose
-`get` finds a stored row.
+The first holds the latest changes and receives the writes, the second holds older changes, and the third is an object
+whose `get` looks up a stored row.
 """
 
 _TABLES: Final = (record.RECORDS, aliases.ALIASES, clients.CLIENTS, tombstones.FORGOTTEN, STATE)
@@ -30,7 +31,7 @@ class DirectTables(Protocol):
     """The tables that the applier passes to a machine."""
 
     def direct(self, table: str) -> DirectTable:
-        """Return a table for the rest of the log entry. Writes to it are neither validated nor undone."""
+        """Return direct access to a table for the rest of the log entry. Writes are not validated or rolled back."""
 
 
 @kernel
@@ -54,7 +55,7 @@ class CheckBatch:
         """Prepare a batch. Its checks add to `due` and `counts`, which the state machine writes in its `tick`."""
 
     def apply(self, commands: list[Value], start: int) -> tuple[list[bytes], int]:
-        """Apply the usual checks from `start` on. Return their results, and the number of new aliases."""
+        """Apply the common-case checks from index `start` on. Return their results and the number of new aliases."""
         return [], 0
 
 

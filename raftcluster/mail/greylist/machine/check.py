@@ -1,4 +1,4 @@
-"""One check on its way to the state machine and back.
+"""Encoding of a check on its way to the state machine and back.
 
     Mail  ->  CheckRequest.command  ->  GreylistMachine.apply  ->  CheckOutcome  ->  Verdict
 
@@ -7,7 +7,7 @@
               with the flag `ALIASED` then the aliases, and their length (1)
     outcome   pass (1), passed before (1), first seen (8), milliseconds left (8), milliseconds delayed (8)
 
-Both are big endian and packed by hand, because every node reads and writes them once per check.
+Both are big-endian and packed by hand, because every node reads and writes them once per check.
 """
 
 from __future__ import annotations
@@ -21,46 +21,46 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES
 
 NULL_SENDER: Final = 1
 HASHED: Final = 2
-"""The command has no address."""
+"""Flag: the command contains no addresses."""
 CLIENT: Final = 4
-"""The node believes that the client is allowed: see `allowed_clients`."""
+"""Flag: the node believes that the client is auto-allowed. See `allowed_clients`."""
 ANSWERED: Final = 8
-"""Earlier versions set this flag when they had already deferred the client, whatever the cluster would decide."""
+"""Flag set by older versions when they had already deferred the client, regardless of the cluster's decision."""
 FLAGS: Final = NULL_SENDER | HASHED | CLIENT | ANSWERED
 ALIASED: Final = 16
-"""The command ends with aliases. This flag is valid only once their feature is enabled."""
+"""Flag: the command ends with aliases. Valid only once the alias feature is enabled."""
 REPEATED: Final = 32
-"""The mail has just been deferred, and is checked again with the result of SPF.
+"""Flag: the mail was just deferred, and is being checked again with the SPF result.
 
-The first deferral is then not counted. This flag is valid only together with `ALIASED`.
+The first deferral is then not counted. Valid only together with `ALIASED`.
 """
 ACCESS_LINE: Final = 64
-"""The client has to wait for `access_line_delay`. This flag is valid only together with `ALIASED`."""
+"""Flag: the client has to wait for `access_line_delay`. Valid only together with `ALIASED`."""
 HEAD: Final = Struct(f">Q{KEY_BYTES}s{NODE_BYTES}sB")
 KEY_AT: Final = slice(8, 8 + KEY_BYTES)
 FLAGS_AT: Final = HEAD.size - 1
 RESULT: Final = Struct(">B?QQQ")
 CHECK_BYTES: Final = HEAD.size + 2 * limits.ADDRESS_BYTES + 64
-"""A check is at most this long, not counting its aliases."""
+"""Maximum size of a check command, excluding its aliases."""
 
 DEFERRED: Final = 0
 PASSED: Final = 1
 SERVED: Final = 2
-"""The mail has passed because its client is allowed. The triplet was not looked up."""
+"""Outcome: the mail passed because its client is auto-allowed. The triplet was not looked up."""
 KNOWN_SENDER: Final = 3
-"""The mail has passed because other mail of its sender has passed before."""
+"""Outcome: the mail passed because other mail from its sender passed earlier."""
 ANSWER: Final = 4
-"""The mail has passed because the recipient has written to the sender."""
+"""Outcome: the mail passed because the recipient has written to the sender."""
 
 _MISSING: Final[Any] = None
-"""Required fields of `Mail` need this default, because they follow an optional one. A check rejects it."""
+"""Placeholder default for the required fields of `Mail` that follow an optional one. A check rejects it."""
 
 
 class Mail(NamedTuple):
-    """One message to one recipient, as `Greylist.check_many` and `Greylist.submit_many` take it.
+    """One message to one recipient, as passed to `Greylist.check_many` and `Greylist.submit_many`.
 
     Write `Mail(client=..., sender=..., recipient=...)`; these three fields are required. Except for `pool`, the fields
-    mean the same as the arguments of `Greylist.check`.
+    have the same meaning as the arguments of `Greylist.check`.
     """
 
     client: str
@@ -72,15 +72,15 @@ class Mail(NamedTuple):
     recipient: str | bytes = _MISSING
     """The envelope recipient as it was received."""
     instance: str | None = None
-    """A name for the SMTP transaction, so that a repeated check counts once."""
+    """An identifier of the SMTP transaction, so that a repeated check counts only once."""
     authenticated: bool = False
-    """True if the client has logged in."""
+    """Whether the client has authenticated."""
     spf_pass: bool = False
-    """True if the caller has found that SPF passes."""
+    """Whether the caller found that the mail passes SPF."""
     helo: str = ""
     """The name that the client gave in HELO."""
     pool: str = ""
-    """This field must stay empty. The node finds a mail's SPF pool by itself, and rejects a mail that names one."""
+    """Must be left empty. The node determines a mail's SPF pool itself, and rejects a mail that specifies one."""
 
 
 def command(
@@ -100,15 +100,15 @@ class CheckOutcome(NamedTuple):
     passes: int
     """The decision, which is `DEFERRED`, `PASSED`, `SERVED`, `KNOWN_SENDER` or `ANSWER`."""
     before: bool
-    """The triplet had passed before."""
+    """Whether the triplet had passed before."""
     first: int
     """The cluster time of the first attempt. It is 0 with `SERVED` and `ANSWER`."""
     left: int
-    """The rest of the wait."""
+    """The remaining wait."""
     delayed: int
-    """The time since the first attempt, when the triplet passes for the first time."""
+    """The time since the first attempt, if the triplet is passing for the first time."""
 
     @classmethod
     def unpack(cls, result: bytes) -> CheckOutcome:
-        """Return the outcome in the bytes that `apply` returns."""
+        """Decode the bytes that `apply` returns for a check."""
         return cls._make(RESULT.unpack(result))

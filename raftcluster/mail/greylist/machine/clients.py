@@ -1,13 +1,13 @@
-"""Client auto-allow: networks whose triplets have passed often enough after a wait pass at once.
+"""Client auto-allow: a network skips the wait once enough of its triplets have passed after waiting.
 
 Tables
     clients   key of the network (16) -> `ClientRecord`
     allowed   sequence (8) -> key of the network, in the order in which they were allowed;
-              each node reads on from where it stopped
+              each node resumes reading where it left off
 
-When a triplet passes for the first time, the same `apply` counts that for its client, at most once an hour. A check
-looks at its client only if it has the flag `CLIENT`, so the check of an unknown client reads nothing here. A row
-expires one life after it was last written; its key is in the expiry index like a triplet's.
+When a triplet passes for the first time, the same `apply` counts the pass for its client, at most once an hour. A check
+looks up its client only if it has the `CLIENT` flag, so checking an unknown client reads nothing here. A row expires
+one `life` after it was last written; its key is in the expiry index, like a triplet's.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ ALLOWED: Final = "allowed"
 COUNTS: Final = b"clients"
 
 HOUR_MS: Final = 3_600_000
-"""At most one pass of a client is counted within this time."""
+"""Minimum interval between two counted passes of a client."""
 PASSES_MAX: Final = 2**16 - 1
 ALLOWED_MAX: Final = 100_000
-"""At most this many clients are allowed. Every node keeps their keys in memory, which takes about 10 MB."""
+"""Maximum number of auto-allowed clients. Every node keeps their keys in memory, which takes about 10 MB."""
 CLIENTS_MAX: Final = 100_000
-"""While triplets are not shared, a node counts the passes of at most this many clients."""
+"""Maximum number of clients whose passes a node counts locally while `replicate` is off."""
 
 _CLIENT: Final = Struct(">QQQQHQ")
 _COUNTS: Final = Struct(">QQQ")
@@ -49,7 +49,7 @@ class ClientRecord(NamedTuple):
     sequence: int
     """The client's key in the table `allowed`, or 0 if it is not there.
 
-    In a node's own table, this field holds the time since which the node has counted the client by itself.
+    In a node's local table, this field instead holds the time at which the node started counting the client locally.
     """
     passes: int
     """The number of counted passes."""
@@ -66,16 +66,16 @@ class ClientRecord(NamedTuple):
         return cls._make((*_CLIENT.unpack_from(row), row[_CLIENT.size :]))
 
     def is_allowed(self, time: int, needed: int) -> bool:
-        """Return True if the client's mail passes at once. `needed` is the setting `auto_allow`."""
+        """Return True if the client's mail skips the wait. `needed` is the setting `auto_allow`."""
         return 0 < needed <= self.passes and self.sequence > 0 and time < self.expires
 
     def count_served(self, time: int, life: int) -> ClientRecord:
-        """Return the record after a mail that passed because the client is allowed."""
+        """Return the record updated for one more mail that passed because the client is allowed."""
         return self._replace(last=time, expires=max(self.expires, time + life), served=self.served + 1)
 
 
 def count_pass(old: ClientRecord | None, network: bytes, time: int, life: int) -> ClientRecord | None:
-    """Return the record after the first pass of a triplet, or None when this pass does not count."""
+    """Return the client's record after a triplet's first pass, or None if the pass is too soon to count."""
     if old is None or time >= old.expires:
         return ClientRecord(time, time + life, time, 0, 1, 0, network)
     if time - old.counted < HOUR_MS:
@@ -85,7 +85,7 @@ def count_pass(old: ClientRecord | None, network: bytes, time: int, life: int) -
 
 
 def join(one: ClientRecord, other: ClientRecord) -> ClientRecord:
-    """Merge two copies by taking the greater value of each field, so that order and repetition do not matter."""
+    """Merge two copies by taking the maximum of each field. Commutative, associative and idempotent."""
     return ClientRecord._make(map(max, zip(one, other, strict=True)))
 
 
@@ -96,9 +96,9 @@ def client_key(network: bytes) -> bytes:
 
 
 def count(tables: Tables, key: bytes, network: bytes, time: int, life: int, needed: int) -> int | None:
-    """Count the first pass of a triplet for its client.
+    """Count a triplet's first pass for its client.
 
-    If the client's row is new and must be entered in the expiry index, its expiry is returned, and otherwise None.
+    Return the client's expiry time if its row is new and must be added to the expiry index, and None otherwise.
     """
     row = tables.get(CLIENTS, key)
     old = None if row is None else ClientRecord.unpack(row)
@@ -108,14 +108,14 @@ def count(tables: Tables, key: bytes, network: bytes, time: int, life: int, need
     if old is not None and time >= old.expires:
         _withdraw(tables, old)
     if client.passes >= needed:
-        # A client in `allowed` that still had to wait needs a new place there, because the nodes dropped it while more
-        # passes were needed.
+        # A client that is in `allowed` but still had to wait needs a new position there, because the nodes dropped it
+        # from memory while `auto_allow` required more passes.
         client = _withdraw(tables, client)
     return _write(tables, key, client, needed, row is None)
 
 
 def merge_client(tables: Tables, key: bytes, client: ClientRecord, time: int, life: int, needed: int) -> int | None:
-    """Merge a record that a node has counted by itself. Returns the same as `count`."""
+    """Merge a client record that a node counted locally. The result is the same as for `count`."""
     row = tables.get(CLIENTS, key)
     old = None if row is None else ClientRecord.unpack(row)
     client = client._replace(
@@ -126,7 +126,7 @@ def merge_client(tables: Tables, key: bytes, client: ClientRecord, time: int, li
     )
     if old is not None and time < old.expires:
         client = join(old, client)
-        if old.passes < needed <= client.passes:  # The client needs a new place in `allowed`, as in `count`.
+        if old.passes < needed <= client.passes:  # The client needs a new position in `allowed`, as in `count`.
             client = _withdraw(tables, client)
     elif old is not None:
         _withdraw(tables, old)
@@ -134,7 +134,7 @@ def merge_client(tables: Tables, key: bytes, client: ClientRecord, time: int, li
 
 
 def serve(tables: Tables, key: bytes, time: int, life: int, needed: int) -> bool:
-    """Count the mail of an allowed client and extend its life. Return False if the client is not allowed."""
+    """Count a mail from an allowed client, and renew its record. Return False if the client is not allowed."""
     row = tables.get(CLIENTS, key)
     if row is None:
         return False
@@ -146,7 +146,7 @@ def serve(tables: Tables, key: bytes, time: int, life: int, needed: int) -> bool
 
 
 def forget_client(tables: Tables, key: bytes, row: bytes, time: int) -> None:
-    """Reset a client. Its row stays, without the network, until the expiry index comes to it."""
+    """Reset a client. Its row remains, without the network, until the expiry index reaches it."""
     _withdraw(tables, ClientRecord.unpack(row))
     tables.put(CLIENTS, key, ClientRecord(time, time, time, 0, 0, 0, b"").pack())
 
@@ -165,13 +165,13 @@ def read_client(tables: ReadTables, network: bytes) -> ClientRecord | None:
 
 
 def read_allowed(tables: ReadTables, after: int, limit: int) -> tuple[list[bytes], int]:
-    """Return up to `limit` keys from `allowed` after the number `after`, and the number of the last one."""
+    """Return up to `limit` keys from `allowed` after sequence number `after`, and the last sequence number read."""
     rows = tables.scan(ALLOWED, NUMBER.pack(after + 1), limit=limit)
     return [key for _, key in rows], NUMBER.unpack(rows[-1][0])[0] if rows else after
 
 
 def read_client_counts(tables: ReadTables) -> tuple[int, int]:
-    """Return the numbers of clients and of allowed clients, including expired ones that are not deleted yet."""
+    """Return the counts of all clients and of allowed clients, including expired ones not yet deleted."""
     _, held, allowed = _counts(tables)
     return held, allowed
 
@@ -185,7 +185,7 @@ def inspect_client(key: bytes, value: bytes) -> None:
 
 
 def decode_client(key: bytes, row: bytes) -> ClientRecord:
-    """Return the record in a row. Raises `ValueError` or `struct.error` if it is damaged."""
+    """Decode a client's row. Raises `ValueError` or `struct.error` if it is corrupt."""
     inspect_client(key, row)
     return ClientRecord.unpack(row)
 
@@ -196,7 +196,7 @@ def inspect_allowed(key: bytes, value: bytes) -> None:
 
 
 def _write(tables: Tables, key: bytes, client: ClientRecord, needed: int, new: bool) -> int | None:
-    """Write a client's row, and enter it into `allowed` when it has enough passes."""
+    """Write a client's row, and add the client to `allowed` if it has enough passes."""
     sequence, held, allowed = before = _counts(tables)
     if 0 < needed <= client.passes and client.sequence == 0 and allowed < ALLOWED_MAX:
         sequence = sequence + 1
@@ -221,6 +221,6 @@ def _withdraw(tables: Tables, client: ClientRecord) -> ClientRecord:
 
 
 def _counts(tables: ReadTables) -> tuple[int, int, int]:
-    """Return the last sequence in `allowed`, the number of clients, and of allowed ones."""
+    """Return the last sequence number in `allowed`, the number of clients, and the number of allowed clients."""
     row = tables.get(STATE, COUNTS)
     return (0, 0, 0) if row is None else _COUNTS.unpack(row)

@@ -1,12 +1,12 @@
-"""The expiry index: when to look at each record and client again.
+"""The expiry index, which schedules when each record, client and alias is next checked for expiry.
 
     expiry    minute (4, big endian) + sequence (8) -> up to 64 keys, of records, clients or aliases
-    state     "sequence" -> next sequence, number of keys in the index; "cursor" -> the key in `expiry` to go on from
+    state     "sequence" -> next sequence, number of keys in the index; "cursor" -> the key in `expiry` to resume from
 
-Every key is in the index exactly once. Rows are written once per log entry and minute, because random writes per record
-would cost as much as the records themselves. Renewing a record does not touch the index: when its time comes, it is
-deleted or entered again under its new time. So an expired record stays for a while, and `rules.decide` ignores it.
-`pace` says how many keys a log entry takes.
+Every key is in the index exactly once. Index rows are written once per log entry and due minute, because a random write
+per record would cost as much as the record itself. Renewing a record does not touch the index: when its key falls due,
+the record is either deleted or rescheduled for its new expiry time. An expired record therefore lingers for a while,
+and `rules.decide` ignores it. `pace` determines how many keys each log entry processes.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ MINUTE_MS: Final = 60_000
 HOUR_MINUTES: Final = 60
 DAY_MS: Final = 86_400_000
 ROW_KEYS: Final = 64
-"""One row of the index holds up to this many keys, which take 1 KiB."""
+"""Maximum number of keys in one index row (1 KiB)."""
 PAGE_ROWS: Final = 16
-"""One scan of the index reads this many rows."""
+"""Number of index rows read per scan."""
 
 Due = dict[int, list[bytes]]
 """Maps a minute to the keys whose expiry is checked in that minute."""
@@ -43,7 +43,7 @@ _SEQUENCE_ROW: Final = Struct(">QQ")
 
 
 def add_due(due: Due, key: bytes, expires: int, time: int) -> None:
-    """Add a key that expires at `expires`."""
+    """Schedule `key`, which expires at `expires`, in `due`."""
     due.setdefault(due_minute(expires, time), []).append(key)
 
 
@@ -57,12 +57,12 @@ def due_minute(expires: int, time: int) -> int:
 
 
 def may_have_due(tables: ReadTables, time: int) -> bool:
-    """Return False if `take_due` has already taken all keys whose time has come."""
+    """Return False if `take_due` has already processed all keys that are due at `time`."""
     return (tables.get(STATE, _CURSOR) or b"") < _MINUTE.pack(time // MINUTE_MS + 1)
 
 
 def has_due(tables: ReadTables, time: int) -> bool:
-    """Return True if the index still has a key whose time had come at `time`."""
+    """Return True if the index still contains a key that was due at `time`."""
     if not may_have_due(tables, time):
         return False
     return bool(tables.scan(EXPIRY, tables.get(STATE, _CURSOR) or b"", _MINUTE.pack(time // MINUTE_MS + 1), limit=1))
@@ -74,10 +74,10 @@ def reset_cursor(tables: Tables) -> None:
 
 
 def take_due(tables: Tables, time: int, budget: int, due: Due, *, paced: bool = False) -> int:
-    """Take about `budget` keys whose time has come out of the index, and return their number.
+    """Remove about `budget` due keys from the index, and return how many were removed.
 
-    The rows that have expired are deleted, and the keys of the others are added to `due`. A row of the index is taken
-    as a whole, unless `paced` makes the budget exact.
+    Expired rows are deleted, and the keys of the remaining rows are rescheduled in `due`. An index row is processed as
+    a whole, unless `paced` is set, which makes the budget exact.
     """
     stop = _MINUTE.pack(time // MINUTE_MS + 1)
     cursor = tables.get(STATE, _CURSOR) or _MINUTE.pack(0)
@@ -105,7 +105,7 @@ def take_due(tables: Tables, time: int, budget: int, due: Due, *, paced: bool = 
 
 
 def write_due(tables: Tables, due: Due, taken: int) -> None:
-    """Write the keys in `due` to the index, out of which `taken` keys were taken."""
+    """Write the keys in `due` to the index, and update its key count, given that `taken` keys were removed."""
     sequence, held = _SEQUENCE_ROW.unpack(tables.get(STATE, _SEQUENCE) or bytes(_SEQUENCE_ROW.size))
     for minute, keys in due.items():
         for at in range(0, len(keys), ROW_KEYS):
@@ -116,12 +116,12 @@ def write_due(tables: Tables, due: Due, taken: int) -> None:
 
 
 def is_used(tables: ReadTables) -> bool:
-    """Return True if there ever was a record."""
+    """Return True if the greylist has ever stored a record."""
     return tables.get(STATE, _SEQUENCE) is not None
 
 
 def read_indexed(tables: ReadTables) -> int:
-    """Return the number of keys in the index, which is that of all records, clients and aliases."""
+    """Return the number of keys in the index, which is the total of all records, clients and aliases."""
     row = tables.get(STATE, _SEQUENCE)
     return 0 if row is None else int(_SEQUENCE_ROW.unpack(row)[1])
 

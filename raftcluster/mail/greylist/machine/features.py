@@ -1,4 +1,4 @@
-"""The features of the greylist and its lists: what was added to their replicated state since the first release."""
+"""Feature gates for everything added to the replicated state of the greylist and its lists since the first release."""
 
 from __future__ import annotations
 

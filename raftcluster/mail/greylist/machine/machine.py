@@ -1,4 +1,4 @@
-"""The replicated greylist.
+"""The greylist's replicated state machine.
 
 Tables
     records   triplet key (16) -> `record.Record`
@@ -13,20 +13,20 @@ Tables
 
 Commands
     bytes: a check, see `check`                                             -> bytes, see `check.CheckOutcome`
-        -> ["settings", revision, changes] if it was made under other settings than these;
-           nothing was done, and the node submits it again under them
+        -> ["settings", revision, changes] if the check was built for a different settings revision;
+           nothing was done, and the node resubmits it under the returned settings
     ["settings", changes, author, reason, expected revision or None, node]  -> revision
     ["configure", the same]: the same, and `lab` may change at any time; needs the feature `ANY_DELAY`  -> revision
     ["forget", selection, author, node, reason]                             -> [tombstone's key, whether it is finished]
-    ["sweep"]: forget on, for some milliseconds                             -> None
+    ["sweep"]: continue forgetting, for a few milliseconds                  -> None
     ["merge", [[key, began, record], ...]]: see `record_merge`              -> [joined, expired, forgotten]
     ["clients", [[key, client], ...]]: the same for clients                 -> [joined, expired, forgotten]
-    ["aliases", [[alias, key], ...]]: those of records that a node has merged -> None
+    ["aliases", [[alias, key], ...]]: aliases of records that a node merged -> None
     ["import", [[key, 0, record], ...], None or [detail, author, node, reason]]: the same as "merge";
-        only the first part of a file has the reason
+        only the first batch of a file carries the reason
 
-Between `apply` and `tick` the machine keeps what the checks of one log entry share: settings, new keys, counts. Nothing
-is kept longer, because a snapshot may replace the tables between two entries.
+Between `apply` and `tick`, the machine caches what the checks of one log entry share: settings, new keys and counts.
+Nothing is cached for longer, because a snapshot may replace the tables between two entries.
 """
 
 from __future__ import annotations
@@ -87,10 +87,12 @@ NAME: Final = "greylist"
 SETTINGS: Final = "settings"
 
 TICK_KEYS: Final = 64
-"""Until all members know `pace`, each log entry checks this many keys for expiry, and one more for each of its checks
-and new aliases."""
+"""Number of keys that each log entry checks for expiry, until all members support `pace`.
+
+An entry checks one more key for each of its checks and new aliases.
+"""
 WIDTHS_MAX: Final = 4
-"""A check looks for records under this many former network widths, besides the default width."""
+"""Maximum number of former network prefix lengths under which a check looks for records, besides the default."""
 
 _CURRENT: Final = b"current"
 _TOTAL: Final = b"total"
@@ -125,7 +127,7 @@ class RecordsAct(NamedTuple):
     what: str
     """What was done to the records, which is `forgotten` or `imported`."""
     detail: str
-    """The selection that was forgotten; or the number of imported records, and their file."""
+    """The selection that was forgotten, or the number of imported records and their file name."""
     author: str
     node: str
     reason: str
@@ -144,12 +146,12 @@ class GreylistMachine(GatedMachine):
     def __init__(self) -> None:
         self._current: SettingsRevision | None = None
         self._due: Due = {}
+        # By node label: what the node's first attempts in this log entry share.
         self._first_attempts: dict[bytes, _FirstAttempt] = {}
-        """Maps each node's label to what its first attempts in this log entry share."""
+        # By node label: the node's four counts in this log entry, ordered as in the "total" row of `state`.
         self._counts: dict[bytes, list[int]] = {}
-        """Maps each node's label to its four counts in this log entry, in the order of the row "total" in `state`."""
+        # Whether a check in this log entry has already found the alias feature enabled.
         self._has_aliases = False
-        """True once a check in this log entry has found that the feature for aliases is enabled."""
         self._new_aliases = 0
         self._batch: CheckBatch | None = None
 
@@ -179,12 +181,12 @@ class GreylistMachine(GatedMachine):
                 case "import":
                     return self._import(tables, time, *_parts(command, 2))
         except (TypeError, ValueError, LookupError) as error:
-            # The text of the error is left out, because it may differ between versions of Python.
+            # The exception's message is omitted, because it may differ between Python versions.
             raise Rejected("malformed greylist command", subject=NAME) from error
         raise Rejected(f"the greylist knows no command {command[0]!a:.40}", subject=NAME)
 
     def apply_many(self, commands: list[Value], start: int, tables: Tables, time: int) -> list[bytes]:
-        """Apply the usual checks from `start` on in the C extension, and return their results. See `batch`."""
+        """Apply the common-case checks from `start` on in the C extension, and return their results. See `batch`."""
         if type(commands[start]) is not bytes:
             return []
         if self._batch is None:
@@ -195,7 +197,7 @@ class GreylistMachine(GatedMachine):
         return results
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Write what the entry's checks shared, then look at expired records."""
+        """Flush the state that the entry's checks shared, then advance expiry and any unfinished sweep."""
         due = self._due
         counts = self._counts
         self._current = None
@@ -286,7 +288,7 @@ class GreylistMachine(GatedMachine):
                     attempt = alias
         elif old is not None:
             return self._check_again(old, key, node, flags, rest, tables, time, current)
-        # The usual first attempt: nothing is known, and at most one alias is earned.
+        # The common first attempt: no related record exists, and at most one alias needs to be stored.
         row, result, keys, count = self._first_attempts.get(node) or self._first_attempt(node, time, current.waits)
         tables.put(RECORDS, key, row if is_hashed else row + rest)
         keys.append(key)
@@ -309,7 +311,7 @@ class GreylistMachine(GatedMachine):
         time: int,
         current: SettingsRevision,
     ) -> bytes:
-        """Check a triplet with aliases. Its record takes over the best standing among the related ones."""
+        """Check a triplet that has aliases. Its record inherits the most favorable state of the related records."""
         _, _, expires, passed, _ = (0, 0, 0, False, 0) if old is None else HEAD.unpack_from(old)
         is_known = passed and time < expires
         kind = b""
@@ -346,7 +348,7 @@ class GreylistMachine(GatedMachine):
                 tables.put(ALIASES, alias, key)
 
     def _merge_aliases(self, tables: Tables, time: int, rows: Value) -> None:
-        """Merge a node's own aliases. If two records claim an alias, the one that expires later gets it."""
+        """Merge a node's local aliases. If two records claim an alias, the one that expires later gets it."""
         pairs = [(alias, key) for alias, key in rows]
         if len(pairs) > ROWS_MAX or not all(type(each) is bytes and len(each) == KEY_BYTES for each in chain(*pairs)):
             raise Rejected("malformed aliases", subject=NAME)
@@ -381,7 +383,7 @@ class GreylistMachine(GatedMachine):
             first, expires, passed, time, waits, flags & check.NULL_SENDER != 0
         )
         deferred = action is DEFER
-        if flags & check.ANSWERED and not deferred:  # The client has been deferred, so its first pass is still to come.
+        if flags & check.ANSWERED and not deferred:  # Already deferred, so the first pass is still to come.
             deferred = True
             expires_now = expires
         else:
@@ -491,9 +493,9 @@ def read_settings_history(tables: ReadTables, limit: int) -> list[list[Value]]:
 
 
 def read_former_widths(tables: ReadTables, settings: Settings) -> tuple[tuple[int, int], ...]:
-    """Return the other network widths under which records may be stored.
+    """Return the other (IPv4, IPv6) prefix lengths under which records may be stored.
 
-    These are the latest earlier widths, and the default width, which imported records may have.
+    They are the most recent former values, plus the defaults, which imported records may use.
     """
     default = Settings()
     widths = [(default.network4, default.network6)]
@@ -507,14 +509,14 @@ def read_former_widths(tables: ReadTables, settings: Settings) -> tuple[tuple[in
 
 
 def read_acts(tables: ReadTables, after: int, limit: int) -> list[RecordsAct]:
-    """Return up to `limit` acts after the number `after`, in order."""
+    """Return up to `limit` audit entries, in order, starting after number `after`."""
     return [RecordsAct(*fields) for fields in trail.read(tables, after, limit)]
 
 
 def read_totals(tables: ReadTables) -> dict[bytes, tuple[int, int, int, int]]:
-    """Return four counts of checks for each node's label.
+    """Return the check counters for each node label.
 
-    They count the deferrals, all passes, the first passes, and the passes of allowed clients.
+    The four counters are deferrals, all passes, first passes, and passes of auto-allowed clients.
     """
     rows = tables.scan(STATE, _TOTAL, _TOTAL + b"\xff" * (NODE_BYTES + 1))
     return {key[len(_TOTAL) :]: _TOTAL_ROW.unpack(row) for key, row in rows}
@@ -572,7 +574,7 @@ _INSPECTIONS: Final = {
 
 
 def _check_texts(*texts: Value) -> None:
-    """Raise `Rejected` unless author, node and reason are texts of a sensible length."""
+    """Raise `Rejected` unless author, node and reason are strings of at most 1 KiB in total."""
     if (
         not all(type(text) is str for text in texts)
         or sum(len(text.encode("utf-8", "replace")) for text in texts) > limits.KIB
@@ -589,7 +591,7 @@ def _unpack_settings(row: bytes | None) -> tuple[int, dict[str, Value]]:
 
 @lru_cache(maxsize=2)
 def _settings_in(row: bytes | None) -> SettingsRevision:
-    """Return the settings in a row. They are cached, because every log entry with a check needs them."""
+    """Decode the settings in a row. Cached, because every log entry with a check needs them."""
     return SettingsRevision(*_unpack_settings(row))
 
 

@@ -1,11 +1,11 @@
-"""Spreads expiry and the sweep of `forget` evenly over cluster time, so that checks keep most of the disk.
+"""Rate limiting for expiry and the sweep of `forget`, which leaves most of the disk's capacity to checks.
 
     state     "expired-at", "swept-at" -> the time of the last step that left some of that work undone
 
-Expiry looks at `KEYS_PER_SECOND` keys, or at the whole index in a day if that is more. This keeps up with any rate of
-new triplets and any `window`, because the keys that wait are themselves a part of the index. An entry does the work for
-the time since the last step, but for at most `LONGEST_STEP_MS`, so that a pause saves up nothing. Where mail brings too
-few entries for that pace, `idle_expiry` adds some.
+Both are spread evenly over cluster time. Expiry processes `KEYS_PER_SECOND` keys, or the whole index once a day if that
+is faster. This keeps up with any rate of new triplets and any `window`, because the backlog is itself part of the
+index. A log entry does the work for the time since the last step, capped at `LONGEST_STEP_MS` so that an idle period
+does not cause a burst. If mail produces too few entries for that rate, `idle_expiry` adds some.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine import expiry, tombstones
 
 KEYS_PER_SECOND: Final = 200
-"""Each key may cost a read of a millisecond, so this takes up to a fifth of the tick thread's time."""
+"""Base rate of expiry. Each key may cost a 1 ms read, so this uses up to a fifth of the tick thread's time."""
 SHORTEST_STEP_MS: Final = 20
-"""At least this much time lies between two steps, so that most entries of a busy node do no such work."""
+"""Minimum interval between steps, so that most log entries on a busy node skip this work."""
 LONGEST_STEP_MS: Final = 320
-"""A step does the work for at most this much time, which is 64 keys at the usual pace."""
+"""Maximum elapsed time that one step makes up for. At the base rate, that is 64 keys."""
 
 EXPIRED_AT: Final = b"expired-at"
 SWEPT_AT: Final = b"swept-at"
 
 
 def take_due(tables: Tables, time: int, due: expiry.Due) -> int:
-    """Do `expiry.take_due` for as many keys as the pace allows now, and return their number."""
+    """Run `expiry.take_due` for as many keys as the rate limit allows, and return how many were processed."""
     elapsed = since_last_step(tables, EXPIRED_AT, time)
     if elapsed < SHORTEST_STEP_MS:
         return 0
@@ -39,20 +39,20 @@ def take_due(tables: Tables, time: int, due: expiry.Due) -> int:
 
 
 def sweep(tables: Tables, time: int) -> None:
-    """Advance an unfinished sweep, unless its last step was only a moment ago."""
+    """Advance an unfinished sweep, unless its last step was less than `SHORTEST_STEP_MS` ago."""
     if since_last_step(tables, SWEPT_AT, time) >= SHORTEST_STEP_MS:
         tombstones.sweep(tables, time, tombstones.ENTRY_ROWS)
         _note_step(tables, SWEPT_AT, time, is_finished=not tombstones.is_sweeping(tables))
 
 
 def since_last_step(tables: ReadTables, key: bytes, time: int) -> int:
-    """Return the milliseconds for which a step may do the work."""
+    """Return the milliseconds since the last step recorded under `key`, capped at `LONGEST_STEP_MS`."""
     last_step = int.from_bytes(tables.get(STATE, key) or b"")
     return min(time - last_step, LONGEST_STEP_MS)
 
 
 def _note_step(tables: Tables, key: bytes, time: int, *, is_finished: bool) -> None:
-    """Remember the time of a step. Work that needs only one step, as at a small site, writes no row."""
+    """Record the time of a step. Work that finishes in one step, as at a small site, writes no row."""
     if not is_finished:
         tables.put(STATE, key, NUMBER.pack(time))
     elif tables.get(STATE, key) is not None:

@@ -1,8 +1,8 @@
-"""The record of a triplet, and the join of two copies.
+"""The record of a triplet, and the merge (`join`) of two copies of it.
 
-A row (big endian) has first, last, expires (8 bytes each), passed (1), n (1), n times a node with its two counters (8 +
-4 + 4), and the packed triplet, which is absent under `privacy`. It is packed by hand because every node reads and
-writes one per check, and msgpack takes eight times as long.
+A row (big-endian) consists of first, last, expires (8 bytes each), passed (1), n (1), n nodes with two counters each (8
++ 4 + 4), and the packed triplet, which is absent under `privacy`. It is packed by hand because every node reads and
+writes one row per check, and msgpack takes eight times as long.
 
 `join` is commutative, associative and idempotent, so copies may be merged in any order and repeatedly.
 """
@@ -18,7 +18,7 @@ RECORDS: Final = "records"
 
 NODE_BYTES: Final = 8
 COUNT_MAX: Final = 2**32 - 1
-"""A counter stops at this value."""
+"""Value at which a counter saturates."""
 NODES_MAX: Final = 255
 HEAD: Final = Struct(">QQQ?B")
 NODE: Final = Struct(f">{NODE_BYTES}sII")
@@ -46,7 +46,7 @@ class Record(NamedTuple):
         return row + triplet
 
     def without_deferral(self, node: bytes) -> Record:
-        """Return the record with one deferral less at `node`, if it has any."""
+        """Return the record with one fewer deferral counted for `node`, if it has any."""
         counters = tuple((each, max(0, deferred - (each == node)), passed) for each, deferred, passed in self.counters)
         return self._replace(counters=counters)
 
@@ -60,7 +60,7 @@ class Record(NamedTuple):
 
 
 def decode_record(key: bytes, row: bytes) -> Record:
-    """Return the record in a row. Raises `ValueError` or `struct.error` if it is damaged."""
+    """Decode a record's row. Raises `ValueError` or `struct.error` if it is corrupt."""
     inspect_record(key, row)
     return Record.unpack(row)
 
@@ -97,10 +97,10 @@ def inspect_record(key: bytes, value: bytes) -> None:
 
 
 def node_label(node_id: str) -> bytes:
-    """Return a node's name in records: the first bytes of its id."""
+    """Return the label that identifies a node in records: the first bytes of its id."""
     return node_id.encode()[:NODE_BYTES].ljust(NODE_BYTES, b"\0")
 
 
 def node_text(label: bytes) -> str:
-    """Return a node's label as text."""
+    """Return a node's label as a string."""
     return label.rstrip(b"\0").decode("utf-8", "replace")

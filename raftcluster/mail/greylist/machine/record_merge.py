@@ -1,9 +1,9 @@
-"""Merging copies of records that a node kept by itself, or that come from a file.
+"""Merging of record copies that come from a node's local table or from a file.
 
-A copy comes as [key, began, row]; `began` is the cluster time at which its node began to keep it. A copy that has
-expired or was forgotten is dropped before the join. No first attempt counts as earlier than `began`, unless the cluster
-itself has an earlier one. So nothing expired or forgotten comes back, and no running wait begins again. Like
-`record.join`, merging is commutative, associative and idempotent at one moment.
+A copy arrives as [key, began, row], where `began` is the cluster time at which its node started keeping it. A copy that
+has expired or was forgotten is dropped before the join. Its first attempt is clamped to no earlier than `began`, though
+the cluster's own record may have an earlier one. As a result, expired or forgotten records do not come back, and no
+wait in progress restarts. Like `record.join`, merging is commutative, associative and idempotent at any given time.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
 
 ROWS_MAX: Final = 500
-"""One command merges at most this many rows."""
+"""Maximum number of rows in one merge command."""
 R = TypeVar("R")
 
 
 def unpack_copies(rows: Value, what: str, decode: Callable[[bytes, bytes], R]) -> list[tuple[bytes, int, R]]:
-    """Return the copies in a command. Raises `Rejected` if one of them is invalid.
+    """Decode the copies in a command. Raises `Rejected` if any of them is invalid.
 
-    `what` is `record` or `client`. The copies of clients come without `began`, and get 0 for it.
+    `what` is `record` or `client`. Client copies carry no `began`, so 0 is returned for it.
     """
     if type(rows) is not list or not 0 < len(rows) <= ROWS_MAX:
         raise Rejected(f"1 to {ROWS_MAX} {what}s come at once", subject=f"{what}s")
@@ -64,7 +64,7 @@ def merge_records(
     expired = 0
     forgotten = 0
     for key, began, record in copies:
-        # Tombstones are kept for one life: a copy that was kept for longer might have been forgotten.
+        # Tombstones last for one `life`, so a copy kept for longer might have been forgotten in the meantime.
         if record.expires <= time or record.last + life <= time or (began + life <= time and began):
             expired += 1
             continue
@@ -90,7 +90,7 @@ def merge_records(
 def merge_clients(
     tables: Tables, copies: Iterable[tuple[bytes, int, ClientRecord]], time: int, current: SettingsRevision, due: Due
 ) -> list[int]:
-    """Merge copies of clients' records. Returns the numbers of joined, expired and forgotten copies."""
+    """Merge copies of client records. Return the counts of joined, expired and forgotten copies."""
     tombstones = ActiveTombstones(tables, time)
     joined = 0
     expired = 0

@@ -1,6 +1,6 @@
-"""The greylist's rules: the normal form of triplets, and the decision.
+"""The greylist's rules: triplet normalization and the pass-or-defer decision.
 
-Parts of an envelope that a sender varies from message to message are removed, so that its retries find the same
+Parts of an envelope that a sender varies from message to message are removed, so that its retries map to the same
 triplet:
 
 =================================  ===============================  ==========================================
@@ -17,13 +17,13 @@ seen                               normal form                      why
 ``4711@d``                         ``4711@d``                       a mailbox with this name, no VERP
 =================================  ===============================  ==========================================
 
-Addresses are bytes, and only ASCII letters are folded, so that every node and every Python version makes the same key.
-In a recipient nothing but case changes. Normalising twice changes nothing.
+Addresses are bytes, and only ASCII letters are case-folded, so that every node and every Python version computes the
+same key. None of the tags above is removed from a recipient. Normalization is idempotent.
 
-Every address has a normal form, because a client that could send one without would choose not to be greylisted. A
-control character is written as `\\x01`, and a hash stands for the middle of an address that is too long.
+Every address has a normal form; otherwise a client could evade greylisting by sending one that has none. A control
+character is escaped, as in `\\x01`, and the middle of an overlong address is replaced by a hash.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -45,12 +45,12 @@ Action = Literal["pass", "defer"]
 KEY_BYTES: Final = 16
 ANY_NETWORK: Final = b"*"
 """The network in the record of a correspondent."""
-_CLIENTS_KEPT: Final = 16_384  # Clients return, and parsing an address costs more than the rest of a check.
+_CLIENTS_KEPT: Final = 16_384  # Clients recur, and parsing an address costs more than the rest of a check.
 _END_BYTES: Final = 256
-"""This many bytes are kept of each end of an address that is too long. That is enough for any domain."""
+"""Bytes kept from each end of an overlong address. Enough for any domain."""
 
 _HASH: Final = blake2b(digest_size=KEY_BYTES)
-"""Each key is made with a copy of this object, because copying costs less than creating one."""
+"""Template that is copied to hash each key, because copying is cheaper than creating a new hasher."""
 CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _BATV: Final = re.compile(rb"^(?:(?:ms)?prvs1?=[^=]+=|btv1==[^=]+==)+(?=.)")
 _SRS0: Final = re.compile(rb"^srs0[=+-][^=]+=[^=]+=([^=]+)=(.+)$")
@@ -61,11 +61,12 @@ _NUMBER: Final = re.compile(rb"(?<![0-9a-z\x80-\xff])[0-9]+(?![0-9a-z\x80-\xff])
 def decide(
     first: int, expires: int, passed: bool, now: int, waits: Waits, null_sender: bool
 ) -> tuple[Action, int, int, bool, int, int]:
-    """Decide about a triplet at `now`. All times are in milliseconds of cluster time.
+    """Decide whether a triplet passes at `now`. All times are in milliseconds of cluster time.
 
-    `first`, `expires` and `passed` are those of its record; without a record `expires` is 0. An expired record counts
-    as none: a triplet that has not passed within the window begins a new wait. Returns (action, first, expires, passed
-    before, milliseconds left, milliseconds delayed); the new record has `passed` when the action is to pass.
+    `first`, `expires` and `passed` come from the triplet's record; `expires` is 0 if there is none. An expired record
+    is treated as absent, so a triplet that did not pass within the window starts a new wait. Returns (action, first,
+    expires, passed before, milliseconds left, milliseconds delayed). The new record is marked `passed` if the action is
+    `PASS`.
     """
     delay, window, life = waits
     if now >= expires:
@@ -88,7 +89,7 @@ class Triplet(NamedTuple):
     recipient: bytes
 
     def pack(self) -> bytes:
-        """Return the three parts in a row, each preceded by its length (2 bytes, big endian)."""
+        """Return the three parts concatenated, each prefixed with its length (2 bytes, big-endian)."""
         return pack_triplet(*self)
 
     @classmethod
@@ -99,7 +100,7 @@ class Triplet(NamedTuple):
 
 
 def triplet_of(packed: bytes) -> Triplet | None:
-    """Return the triplet in packed bytes, or None when a faulty member has sent anything else."""
+    """Unpack a triplet. Return None if the bytes are not a packed triplet, as when a faulty member sent them."""
     parts = []
     while packed:
         end = 2 + int.from_bytes(packed[:2], "big")
@@ -167,7 +168,7 @@ def normal_recipient(recipient: str | bytes) -> bytes:
 
 
 def to_bytes(address: str | bytes) -> bytes:
-    """Return the bytes that the client has sent. Text that stands for no bytes is escaped."""
+    """Return an address as the bytes that the client sent. Characters that cannot be encoded are escaped."""
     if not isinstance(address, str):
         return address
     try:
@@ -191,7 +192,7 @@ def _folded(address: str | bytes) -> bytes:
 def _normal_local(local: bytes) -> bytes:
     if local.isalnum():  # The usual case: there is nothing to remove.
         return local
-    if local.count(b"="):  # This is quicker than `in`, which first tries to read its operand as a number.
+    if local.count(b"="):  # Faster than `in`, which first tries to interpret its operand as an integer.
         local = _BATV.sub(b"", local)
         local = _SRS0.sub(_without_hashes, local)
         local = _SRS1.sub(_without_hashes, local)
@@ -200,7 +201,7 @@ def _normal_local(local: bytes) -> bytes:
 
 
 def _without_hashes(srs: re.Match[bytes]) -> bytes:
-    """Return the normal form of an SRS address. A template would cost more, even where nothing matches."""
+    """Return the normal form of a matched SRS address. A `re.sub` template is slower, even without a match."""
     return b"srs:" + b"=".join(srs.groups())
 
 

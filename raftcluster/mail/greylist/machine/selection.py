@@ -1,7 +1,7 @@
-"""Selects records by client, sender, recipient or their domains, or one record by its key.
+"""Selection of records by client, sender, recipient or their domains, or of a single record by its key.
 
-A selection has the kinds and patterns of the lists' entries, without client names, which records do not have. A record
-must match all of them. In commands and rows it is a mapping kind -> pattern in normal form.
+A selection uses the same kinds and patterns as list entries, except for client names, which records do not store. A
+record must match all of the patterns. In commands and rows, a selection is a mapping from kind to normalized pattern.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES, triplet_of
 
 KINDS: Final = (rules.CLIENT, rules.SENDER, rules.SENDER_DOMAIN, rules.RECIPIENT, rules.RECIPIENT_DOMAIN)
 TRIPLET: Final = "triplet"
-"""The kind that selects one triplet by its key; it stands alone."""
+"""The kind that selects a single triplet by its key. It cannot be combined with other kinds."""
 
 
 class Selection:
-    """A valid selection of records. Creating an invalid one raises `Rejected`.
+    """A validated selection of records. The constructor raises `Rejected` for an invalid one.
 
-    With `stored` the patterns come from a row, and may be in the normal form of the version that wrote it.
+    `stored` means that the patterns come from a row, and may be in the normal form of the version that wrote it.
     """
 
     hint = b""
-    """A regular expression that occurs in the row of every selected record. It is empty if none is known."""
+    """A prefilter: a regular expression found in the row of every selected record. Empty if none is known."""
 
     def __init__(self, named: Value, *, stored: bool = False, gate: FeatureGate = OPEN) -> None:
         kinds = gate.visible("greylist selection", KINDS)
@@ -38,7 +38,7 @@ class Selection:
             raise Rejected("nothing was named", subject="selection", remedy=f"name {', '.join(kinds)}")
         self.named: dict[str, Value] = {str(kind): named[kind] for kind in sorted(named, key=str)}
         self.key: bytes | None = None
-        """The key of the one selected triplet."""
+        """The triplet's key, if the selection is a single triplet."""
         if TRIPLET in self.named:
             key = self.named[TRIPLET]
             if len(self.named) > 1 or type(key) is not bytes or len(key) != KEY_BYTES:
@@ -57,20 +57,20 @@ class Selection:
         self.hint = self._find_hint()
 
     def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Return the rows that may be selected, by a look at their bytes. That is far quicker than `matches`."""
+        """Return the rows that might be selected, by searching their raw bytes. Much faster than `matches`."""
         if not self.hint:
             return rows
         return list(compress(rows, map(re.compile(self.hint).search, map(itemgetter(1), rows))))
 
     @property
     def clients_only(self) -> bool:
-        """True if only the client is named, which selects the client's own record, too."""
+        """Whether the only pattern is a client, in which case the client's own record is selected too."""
         return list(self.named) == [rules.CLIENT]
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         """Return True if the record with this key and packed triplet is selected.
 
-        Without a triplet only its key can match.
+        A record without a triplet can only be selected by its key.
         """
         if self.key is not None:
             return key == self.key
@@ -96,7 +96,7 @@ class Selection:
         version, wanted, prefix = self._network
         try:
             found_version, found, found_prefix = rules.network_bits(network.decode())
-        except ValueError:  # A faulty member has sent it.
+        except ValueError:  # Sent by a faulty member.
             return False
         if version != found_version:
             return False
@@ -114,7 +114,7 @@ class Selection:
             return re.escape(self._sender)
         if self._recipient and b"@" in self._recipient:
             return re.escape(self._recipient.rpartition(b"@")[0]) + b"[+@]"
-        # Only an ASCII domain makes a hint, because other characters may stand for bytes that are not UTF-8.
+        # Only an ASCII domain can be a hint, because other characters may represent bytes that are not UTF-8.
         return next((re.escape(each.encode()) for each in self._domains if type(each) is str and each.isascii()), b"")
 
     def _bytes(self, kind: str) -> bytes | None:

@@ -1,8 +1,8 @@
-"""The greylist's settings: definitions, defaults and valid values.
+"""The greylist's settings: definitions, defaults and validation.
 
-To add a setting, define it in `Settings` with type, default and docstring, and use it. Validation, the command line and
-the reference page follow from the definition. Declare it in `features.FEATURES`, and `Greylist.configure` enables its
-feature before it sets it.
+To add a setting, define it in `Settings` with a type, a default and a docstring. Validation, the command line and the
+reference page are derived from that definition. Also declare it in `features.FEATURES`, so that `Greylist.configure`
+enables its feature before setting it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ AUTO_ALLOW_MAX: Final = 1_000
 ZONES_MAX: Final = 8
 _ZONES: Final = re.compile(r"(?a) ?([\w-]{1,63}(\.[\w-]{1,63}){1,8}\.?([ ,]{1,4}|\Z))" + f"{{,{ZONES_MAX}}}")
 TEXT_BYTES: Final = 200
-"""A text of this length still fits in one SMTP reply line, together with the status code and the seconds."""
+"""Maximum length of a reply or header text. It fits in one SMTP reply line with the status code and the seconds."""
 
 _FIRST: Final = tuple(
     "delay window life network4 network6 auto_allow replicate privacy lab skip_spf training on_unavailable ack "
@@ -41,7 +41,7 @@ _FIRST: Final = tuple(
 The order must stay, because it decides which of several errors is returned.
 """
 ANY_DELAY: Final = FEATURES.feature_of["greylist command configure"]
-"""The feature with which a cluster whose greylist is in use may get its first `delay` below a minute."""
+"""The feature that lets a cluster whose greylist is already in use lower `delay` below a minute for the first time."""
 
 _SCHEMES: Final = re.compile(
     r"(?:[a-z-]{1,32}/(?:[12]?[0-9]|3[0-2])/(?:[0-9]{1,2}|1[01][0-9]|12[0-8])/[0-9]{1,12}(?: |\Z)){0,32}"
@@ -89,10 +89,10 @@ _PLACES: Final = {
 
 
 def _is_free_text(name: str, value: Value) -> bool:
-    """Return True for a reply or header text that needs the rule `free-texts`.
+    """Return True if a reply or header text needs the rule `free-texts`.
 
-    Without that rule, `_check_text` and `_check_header` demand one `%s` and, besides a header's `%h`, no other `%`, as
-    the first release did.
+    Without that rule, `_check_text` and `_check_header` behave as in the first release: they require exactly one `%s`,
+    and no other `%` except a header's `%h`.
     """
     if name not in _PLACES or type(value) is not str:
         return False
@@ -100,9 +100,9 @@ def _is_free_text(name: str, value: Value) -> bool:
 
 
 def _check_free_text(name: str, text: str) -> None:
-    """Raise `Rejected` unless the text is one printable line without an unknown or repeated placeholder.
+    """Raise `Rejected` unless the text is one printable line with no unknown or repeated placeholder.
 
-    A `%` stands for itself if no letter follows it, and in the escapes of a URL.
+    A `%` is literal if it is not followed by a letter, or if it starts a URL escape.
     """
     least = int(name == "text")
     places = _PLACES[name]
@@ -141,33 +141,33 @@ class Waits(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The greylist's settings, which are always valid.
+    """The greylist's settings. An instance is always valid.
 
-    Creating invalid ones raises `Rejected`, which names both values when two contradict each other.
+    The constructor raises `Rejected` for invalid settings. If two values conflict, the error names both.
 
-    Many servers retry after 200 to 285 s and then only hours later, so the default delay is shorter than that. Most
-    servers retry for at least two days, which is the default window.
+    Many servers retry after 200 to 285 s and then not again for hours, so the default delay is shorter than that. Most
+    servers keep retrying for at least two days, which is the default window.
     """
 
     delay: Seconds = 180
-    """A new triplet waits for this many seconds, at least 1. An earlier retry is deferred again.
+    """How long a new triplet must wait, in seconds (at least 1). An earlier retry is deferred again.
 
-    A delay below 60 causes a warning, because spam senders that retry at once then pass.
+    A delay below 60 causes a warning, because spam senders that retry immediately then pass.
     """
     window: Seconds = 48 * HOUR
-    """A retry is accepted for this many seconds after the first attempt. A later one starts a new wait.
+    """How long after the first attempt a retry is accepted, in seconds. A later retry starts a new wait.
 
-    The window must be longer than `delay`.
+    Must be longer than `delay`.
     """
     life: Seconds = 36 * DAY
-    """A triplet that has passed is remembered for this many seconds after its last mail.
+    """How long a triplet that has passed is remembered after its last mail, in seconds.
 
-    For the null sender, the time counts from the first mail that passed. The life must be longer than `window`.
+    For the null sender, the time counts from the first mail that passed. Must be longer than `window`.
     """
     network4: Annotated[int, _between(1, 32, "a prefix length")] = 24
-    """IPv4 clients whose addresses agree in this many leading bits are one network, and share their triplets."""
+    """Prefix length that groups IPv4 clients into networks. Clients in one network share their triplets."""
     network6: Annotated[int, _between(1, 128, "a prefix length")] = 64
-    """IPv6 clients whose addresses agree in this many leading bits are one network, and share their triplets."""
+    """Prefix length that groups IPv6 clients into networks. Clients in one network share their triplets."""
     replicate: bool = True
     """If true, all nodes share their triplets. If false, each node decides from its own table.
 
@@ -175,19 +175,19 @@ class Settings:
     tables of all nodes.
     """
     on_unavailable: Unavailable = "pass"
-    """This setting says what happens to mail when the cluster does not decide in time.
+    """What happens to mail when the cluster does not decide in time.
 
     With `pass` the mail passes, and with `defer` it is deferred. With `local` the node decides from its own table,
     which the cluster merges later.
     """
     ack: Literal["commit", "early"] = "commit"
-    """This setting has no effect, and is accepted for compatibility. `early` means the same as `commit`."""
+    """Has no effect, and is accepted only for compatibility. `early` means the same as `commit`."""
     text: Annotated[str, _check_text] = "Greylisted, retry in %s s"
-    """A deferred client gets this reply. `%s` becomes the seconds left, and `%r` the recipient's domain."""
+    """The reply sent to a deferred client. `%s` is replaced by the seconds left, and `%r` by the recipient's domain."""
     header: Annotated[str, _check_header] = "delayed %s seconds by raftcluster at %h"
-    """Mail that passes after a wait gets the header X-Greylist with this text, unless the text is empty.
+    """The text of the X-Greylist header that is added to mail that passes after a wait. If empty, no header is added.
 
-    `%s` becomes the seconds since the first attempt, and `%h` the node's name.
+    `%s` is replaced by the seconds since the first attempt, and `%h` by the node's name.
     """
     training: bool = False
     """If true, the greylist decides, records and counts as usual, but lets all mail pass.
@@ -195,16 +195,16 @@ class Settings:
     Use this setting to switch greylisting off for a while, or to try it without deferring any mail.
     """
     recipients: Literal["all", "opted-in"] = "all"
-    """This setting says whose mail is greylisted.
+    """Whose mail is greylisted.
 
     With `all`, mail is greylisted for every recipient who has not opted out. With `opted-in`, it is greylisted only for
     recipients who have opted in.
     """
     auto_allow: Annotated[int, _between(0, AUTO_ALLOW_MAX, "a number")] = 5
-    """A client network is exempt from greylisting once this many of its triplets have passed after a wait.
+    """How many of a client network's triplets must pass after a wait before the network is exempt from greylisting.
 
-    At most one triplet per hour is counted. The network stays exempt until it has sent nothing for the time of `life`.
-    The value 0 turns this exemption off.
+    At most one triplet per hour is counted. The network stays exempt until it has sent nothing for the duration of
+    `life`. The value 0 turns this exemption off.
     """
     pools: bool = True
     """If true, the hosts below one organization's domain count as one client, so any of them may retry a mail.
@@ -212,14 +212,14 @@ class Settings:
     This applies only to hosts whose names are forward-confirmed (FCrDNS) and not generic.
     """
     known_senders: Literal["address", "domain", "none"] = "address"
-    """Once a triplet has passed, similar mail passes without a wait. This setting says which mail is similar.
+    """Which similar mail skips the wait once a triplet has passed.
 
     The mail must come from the same client, and go to the same recipient domain. With `address`, it must also have the
     same sender address, apart from any identifier that changes with each message. With `domain`, any sender in the same
     domain passes. With `none`, every other triplet has to wait.
     """
     correspondents: bool = True
-    """If true, the greylist learns the addresses that local users write to, and lets their answers pass at once."""
+    """If true, the greylist learns the addresses that local users write to, and their replies skip the wait."""
     skip_spf: bool = True
     """If true, mail may skip the wait because of an SPF pass. If false, an SPF pass never exempts mail.
 
@@ -240,36 +240,36 @@ class Settings:
     You do not have to set it, because setting such a `delay` turns it on.
     """
     spf: Literal["pool", "exempt", "off"] = "pool"
-    """This setting says how the node uses SPF lookups.
+    """How the node uses SPF lookups.
 
     With `pool`, all hosts in a domain's SPF record share one wait, and the hosts of large providers are exempt. With
     `exempt`, every host that passes SPF is exempt, even if its domain sends spam. With either value, a sender on your
     allowlist is greylisted if its mail fails SPF. With `off`, the node does not look up SPF.
     """
     clients: Literal["all", "suspicious"] = "all"
-    """This setting says which clients are greylisted.
+    """Which clients are greylisted.
 
     With `all`, every client is greylisted. With `suspicious`, a client is greylisted only if it has no
     forward-confirmed reverse DNS, has a generic name (as residential addresses and many cloud hosts do), or is listed
-    in a zone of `dnsbl`.
+    in one of the `dnsbl` zones.
     """
     dnsbl: Annotated[str, _check_zones] = ""
-    """These are the zones of DNS block lists, separated by commas.
+    """The DNS blocklist zones to query, separated by commas.
 
-    A client that is listed in one of these zones counts as suspicious, and an SPF pass does not help it.
+    A client that is listed in one of these zones counts as suspicious, and does not benefit from an SPF pass.
     """
     exempt_providers: bool = True
-    """If true, mail from the hosts of large providers passes at once."""
+    """If true, mail from the hosts of large providers passes without a wait."""
     exempt_roles: bool = True
-    """If true, mail to postmaster@ and abuse@ passes at once."""
+    """If true, mail to postmaster@ and abuse@ passes without a wait."""
     inherited: Annotated[str, _check_schemes] = ""
-    """`greylist move-in` sets this value, so that checks also find the records of your previous greylister.
+    """The key schemes under which checks also look for the records of your previous greylister.
 
-    You do not have to set it yourself. Each item names a kind of key, its IPv4 and IPv6 prefix lengths, and the Unix
-    time at which the node stops looking for such keys.
+    `greylist move-in` sets this value, so you do not have to. Each item specifies a kind of key, its IPv4 and IPv6
+    prefix lengths, and the Unix time at which the node stops looking for such keys.
     """
     access_line_delay: SecondsOrZero = 25 * MINUTE
-    """A new triplet waits for this many seconds if its client has a dynamic or residential name (`dsl`, `dynamic`).
+    """How long a new triplet must wait, in seconds, if its client has a dynamic or residential name (`dsl`, `dynamic`).
 
     The wait is at most half of `window`, but is never shorter than `delay`. The value 0 turns the longer wait off, and
     so does a `delay` below a minute.
@@ -301,9 +301,9 @@ class Settings:
     def changed(
         cls, values: Mapping[str, Value], changes: Mapping[str, Value], gate: FeatureGate = OPEN
     ) -> dict[str, Value]:
-        """Return `values` with the `changes`, in which None restores a default.
+        """Return `values` with `changes` applied. A value of None restores the default.
 
-        Raises `Rejected` if that is invalid.
+        Raises `Rejected` if the result is invalid.
         """
         merged = {**values, **changes}
         merged = {name: merged[name] for name in sorted(merged) if merged[name] is not None}
@@ -318,11 +318,11 @@ class Settings:
         return asdict(self)
 
     def warnings(self) -> list[str]:
-        """Return advice for the operator about settings that are valid but unfit for real mail."""
+        """Return warnings for the operator about settings that are valid but unsuitable for production mail."""
         return [SHORT_DELAY] if self.delay < DELAY_MIN_PRODUCTION else []
 
     def without_cluster(self) -> Literal["pass", "defer"]:
-        """Return the action for a mail about which there is no decision in time.
+        """Return the fallback action for a mail that is not decided in time.
 
         With `on_unavailable = local` the mail passes, as it does by Postfix's own default when the policy server does
         not answer.
@@ -330,7 +330,7 @@ class Settings:
         return "pass" if self.training or self.on_unavailable == "local" else self.on_unavailable
 
     def dnsbl_zones(self) -> list[str]:
-        """Return the names in `dnsbl`."""
+        """Return the zones in `dnsbl` as a list."""
         return self.dnsbl.replace(",", " ").split()
 
     def waits(self) -> Waits:
@@ -338,7 +338,7 @@ class Settings:
         return Waits(round(self.delay * 1000), round(self.window * 1000), round(self.life * 1000))
 
     def access_line_waits(self) -> Waits:
-        """Return the times of `waits` for a client with a dynamic address, whose delay may be longer."""
+        """Like `waits`, but for a client with a dynamic address, whose delay may be longer."""
         delay, window, life = self.waits()
         if self.delay >= DELAY_MIN_PRODUCTION:
             delay = max(delay, min(round(self.access_line_delay * 1000), window // 2))
@@ -362,15 +362,15 @@ def features_needed(changes: Mapping[str, Value]) -> list[str]:
 
 
 class SettingsRevision:
-    """The settings of one revision, and what every check needs of them. Immutable once it is shared."""
+    """One revision of the settings, with the derived values that every check needs. Immutable once shared."""
 
     has_aliases = False
-    """True if checks may carry aliases. Only the copy in `KnownSettings` has this and `former_widths` set."""
+    """Whether checks may carry aliases. This and `former_widths` are set only on the copy in `KnownSettings`."""
     former_widths: tuple[tuple[int, int], ...] = ()
     """Other values of `network4` and `network6` under which records may be stored."""
 
     def __init__(self, revision: int, changes: Mapping[str, Value]) -> None:
-        """`changes` are the settings that differ from the defaults. Raises `Rejected`."""
+        """Build a revision from `changes`, the settings that differ from the defaults. Raises `Rejected` if invalid."""
         self.revision = revision
         self.changes = changes
         self.settings = settings = Settings.of(changes)
@@ -380,7 +380,7 @@ class SettingsRevision:
         self.replicate = settings.replicate
         self.opted_in_only = settings.recipients == "opted-in"
         self.counts_clients = settings.auto_allow > 0 and not settings.replicate
-        """This node counts the passes of clients by itself."""
+        """Whether this node counts client passes locally."""
 
 
 def check_names(changes: Value, gate: FeatureGate = OPEN) -> None:

@@ -2,14 +2,15 @@
 
     forgotten  kind (1) + hash (16) -> `GreylistTombstone`
     state      "forgotten" -> numbers of tombstones for triplets and for patterns;
-               "sweep" -> keys of the unfinished ones, in order
+               "sweep" -> keys of the tombstones whose sweep is unfinished, in order
 
-A selected triplet is forgotten at once. Patterns need a sweep over all records: log entries advance it (see `pace`),
-and the caller of `forget` speeds it up with `sweep` commands.
+A single triplet is forgotten immediately. Patterns require a sweep over all records: log entries advance it (see
+`pace`), and the caller of `forget` speeds it up with `sweep` commands.
 
-Copies of records that come in later (`record_merge`) are dropped if a tombstone covers them. A tombstone is kept for
-one life, because no copy is older. A forgotten record stays in its row as an expired one, without addresses and
-counters, until the expiry index comes to it: so its key is in the index only once, even if the triplet is seen again.
+Record copies that arrive later (`record_merge`) are dropped if a tombstone covers them. A tombstone is kept for one
+`life`, because no copy can be older. A forgotten record is overwritten with an expired one, without addresses or
+counters, until the expiry index reaches it. That way its key is in the index only once, even if the triplet is seen
+again.
 """
 
 from __future__ import annotations
@@ -31,13 +32,13 @@ from raftcluster.mail.greylist.machine.selection import Selection
 FORGOTTEN: Final = "forgotten"
 
 TRIPLETS_MAX: Final = 10_000
-"""The cluster keeps at most this many tombstones of single triplets."""
+"""Maximum number of tombstones for single triplets."""
 OTHERS_MAX: Final = 200
-"""The cluster keeps at most this many tombstones of patterns, because each is compared with every merged record."""
+"""Maximum number of tombstones for patterns. Kept low, because each is compared with every merged record."""
 SWEEP_ROWS: Final = 1_000
-"""One `sweep` command looks at this many rows, which takes some milliseconds."""
+"""Rows scanned by one `sweep` command, which takes a few milliseconds."""
 ENTRY_ROWS: Final = 64
-"""A log entry advances an unfinished sweep by this many rows."""
+"""Rows by which an ordinary log entry advances an unfinished sweep."""
 
 _COUNTS: Final = Struct(">QQ")
 _HELD: Final = b"forgotten"
@@ -51,7 +52,7 @@ class GreylistTombstone(NamedTuple):
 
     selection: Selection
     before: int
-    """Records whose first attempt was earlier are forgotten."""
+    """Cutoff time: records whose first attempt was earlier are forgotten."""
     until: int
     """The time at which the tombstone expires."""
     place: list[Value] | None
@@ -61,7 +62,7 @@ class GreylistTombstone(NamedTuple):
 
     @property
     def searched(self) -> float:
-        """The share of the sweep that is done, as the hashed keys show it. It is 1 only when the sweep is finished."""
+        """The fraction of the sweep that is done, estimated from the hashed keys. 1 only when it is finished."""
         if self.place is None:
             return 1.0
         table, key = self.place
@@ -77,9 +78,9 @@ class GreylistTombstone(NamedTuple):
 
 
 def forget(tables: Tables, selection: Selection, time: int, life: int) -> tuple[bytes, GreylistTombstone]:
-    """Forget a triplet, or begin to forget the records that match patterns.
+    """Forget a triplet, or start forgetting the records that match patterns.
 
-    Returns the key of the tombstone, and the tombstone. Raises `Rejected` if there are too many tombstones.
+    Return the tombstone's key and the tombstone. Raises `Rejected` if there are too many tombstones.
     """
     key = tombstone_key(selection)
     if tables.get(FORGOTTEN, key) is None:
@@ -142,19 +143,19 @@ def tombstone_key(selection: Selection) -> bytes:
 
 
 def read_tombstone(tables: ReadTables, key: bytes) -> GreylistTombstone | None:
-    """Return the tombstone with this key, also when it has ended."""
+    """Return the tombstone with this key, even if it has expired."""
     row = tables.get(FORGOTTEN, key)
     return None if row is None else GreylistTombstone.unpack(row)
 
 
 def is_forgotten(tables: ReadTables, key: bytes, time: int) -> bool:
-    """Return True if the triplet with this key was forgotten by name, at most one life ago."""
+    """Return True if the triplet with this key was forgotten individually within the last `life`."""
     stone = read_tombstone(tables, TRIPLET + key)
     return stone is not None and time < stone.until
 
 
 class ActiveTombstones:
-    """The tombstones in force at one moment, to be compared with many copies."""
+    """The tombstones in force at a given time, prepared for comparison with many record copies."""
 
     def __init__(self, tables: ReadTables, time: int) -> None:
         self._tables = tables
@@ -175,7 +176,7 @@ class ActiveTombstones:
         )
 
     def covers_client(self, since: int, network: bytes) -> bool:
-        """Return True if a client that a node has counted by itself was forgotten after the time `since`."""
+        """Return True if a client that a node counted locally was forgotten after the time `since`."""
         return any(
             since < each.before and (not network or each.selection.matches_network(network))
             for each in self._patterns
@@ -192,7 +193,7 @@ def inspect_forgotten(key: bytes, value: bytes) -> None:
 
 
 def _forget_record(tables: Tables, key: bytes, row: bytes | None, time: int) -> int:
-    """Replace a living record by an expired one. Returns the number of forgotten records."""
+    """Overwrite an unexpired record with an expired one. Return the number of records forgotten, 0 or 1."""
     if row is None or HEAD.unpack_from(row)[2] <= time:
         return 0
     tables.put(RECORDS, key, FRESH.pack(time, time, time, False, 1, bytes(NODE_BYTES), 0, 0))
@@ -200,7 +201,7 @@ def _forget_record(tables: Tables, key: bytes, row: bytes | None, time: int) -> 
 
 
 def _make_room(tables: Tables, kind: bytes, time: int) -> None:
-    """Count one more tombstone of this kind, after deleting ended ones if there are too many."""
+    """Reserve a slot for a tombstone of this kind. At the limit, delete expired ones first, or raise `Rejected`."""
     held = list(_COUNTS.unpack(tables.get(STATE, _HELD) or bytes(_COUNTS.size)))
     at, most = (0, TRIPLETS_MAX) if kind == TRIPLET else (1, OTHERS_MAX)
     if held[at] >= most:

@@ -1,8 +1,8 @@
-"""How the greylist learns during `training`.
+"""The extended retry window that lets the greylist learn during `training`.
 
-Nobody is deferred then, so nobody retries, and a sender's next mail has to stand for its retry. That mail may come long
-after the window. So while the training lasts, a first attempt counts for a week. The stored expiry does not change, and
-a triplet that was seen only once gains nothing from this when the training is over.
+In training no mail is deferred, so senders do not retry, and a sender's next mail has to serve as its retry. That mail
+may arrive long after the normal window, so a first attempt stays valid for a week while training lasts. The stored
+expiry does not change, so a triplet that was seen only once gains nothing from this after training ends.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftcluster.mail.greylist.machine.record import HEAD, RECORDS
 from raftcluster.mail.greylist.machine.settings import DAY, SettingsRevision
 
 TRAINING_WINDOW_MS: Final = 8 * DAY * 1000
-"""This is a day more than a week, so that weekly mail is learnt."""
+"""A week plus one day, so that weekly mail is learned."""
 
 T = TypeVar("T", bound=ReadTables)
 
@@ -27,7 +27,7 @@ def with_training_window(tables: T, time: int, current: SettingsRevision) -> T:
 
 
 class _TrainingTables:
-    """Tables in which a record whose window is over has a longer one."""
+    """A view of the tables that extends the window of records whose normal window has ended."""
 
     def __init__(self, tables: Tables, time: int, window: int) -> None:
         self._tables = tables

@@ -1,7 +1,8 @@
-"""All that reads or changes the stored triplets outside a check.
+"""Access to the stored triplets outside the path of a check.
 
-* `api` and `remote` are `node.greylist.records`. They use `record_file` for exports, and `sweep_rounds` to forget.
-* `correspondents` stores the addresses that local users write to, which `postfix_log` also finds in a log.
-* `wait_states` tells the help desk whether a mail still waits, and `wait_endings` keeps that up to date.
-* `idle_expiry` keeps expiry going, and `rewind` adapts the records to a restored cluster.
+* `api` and `remote` implement `node.greylist.records`, using `record_file` for exports and `sweep_rounds` to throttle
+  `forget`.
+* `correspondents` stores the addresses that local users write to. `postfix_log` extracts such addresses from a log.
+* `wait_states` tells the help desk whether a mail is still waiting, and `wait_endings` keeps that state up to date.
+* `idle_expiry` keeps expiry running on an idle cluster, and `rewind` adjusts the records of a restored cluster.
 """

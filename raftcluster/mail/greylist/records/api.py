@@ -1,7 +1,7 @@
-"""The API of the greylist's records: `node.greylist.records`.
+"""The API for the greylist's records: `node.greylist.records`.
 
-Reads go page by page, and see each record as it is at that moment. Changes are commands of the cluster, whose author,
-time, origin and reason are kept in the audit trail. Any thread may call.
+Reads are paginated, and see each record as it is when its page is read. Changes are replicated commands, whose author,
+time, origin and reason are kept in the audit trail. The API may be called from any thread.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ from raftcluster.mail.greylist.records.record_file import Format, exported, load
 from raftcluster.mail.greylist.records.sweep_rounds import plan_round
 
 LOOK_ROWS: Final = 250
-"""One read matches this many rows against a selection, which holds up checks for about a millisecond."""
+"""Rows that one read matches against a selection. Such a read delays checks by about a millisecond."""
 HINTED_ROWS: Final = 2_000
-"""One read looks at this many rows if it need not decode the addresses in most of them."""
+"""Rows that one read scans when most of them do not need their addresses decoded."""
 PAGE_BYTES: Final = 1 * limits.MIB
-"""A page is full when its packed records have reached this size."""
+"""Total size of packed records at which a page is full."""
 MAIL_SECONDS: Final = 1.0
-"""`forget` leaves room for mail for this long after the cluster's last check."""
+"""How long after the cluster's last check `forget` keeps throttling itself in favor of mail."""
 SWEEP_AHEAD_SECONDS: Final = 0.05
-"""`forget` sweeps for this long before it waits for the slowest member, whose checks queue behind the sweeps."""
+"""How long `forget` sweeps before it waits for the slowest member, whose checks queue behind the sweeps."""
 SWEEP_SECONDS: Final = 60.0
-"""The default deadline of `forget`. A million records take some seconds."""
+"""Default deadline of `forget`. Sweeping a million records takes a few seconds."""
 
 
 class Records:
     """The greylist's records, which can be listed, forgotten, exported and imported.
 
-    A record is what the greylist remembers about one triplet. Every method may be called from any thread, and waits.
+    A record is what the greylist remembers about one triplet. All methods block, and may be called from any thread.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class Records:
             found += [record_file.shown(key, row) for key, row in page["rows"]]
             after = page["next"]
             if selection is not None and len(page["rows"]) > LOOK_ROWS // 2:
-                selection.hint = b""  # Too many records match, so most rows of a long read would be read in vain.
+                selection.hint = b""  # So many records match that most rows of a long read would be wasted.
             if not after or len(found) == limit or 0 < look_at <= looked_at:
                 return {"records": found, "next": after}
 
@@ -119,9 +119,9 @@ class Records:
         consistency: Consistency = "local",
         selection: Selection | None = None,
     ) -> dict[str, Value]:
-        """Return up to `limit` living records as they are stored: `rows` of key and record, and `next`.
+        """Return up to `limit` unexpired records in their stored form: `rows` of [key, record], and the cursor `next`.
 
-        One call reads a bounded part of the table, so there may be a `next` without any `rows`.
+        One call scans a bounded part of the table, so `next` may be set even though `rows` is empty.
         """
         try:
             start = bytes.fromhex(after) + b"\0" if after else b""
@@ -157,22 +157,22 @@ class Records:
     ) -> dict[str, Value]:
         """Forget records on all nodes, so that their triplets have to wait again.
 
-        A client that is named alone is no longer allowed, either. Copies of the records that a node keeps by itself are
-        forgotten when they are merged.
+        If `client` is the only pattern, that client also loses its auto-allow status. Copies of the records in a node's
+        local table are forgotten when they are merged.
 
         Args:
-            author, reason: By whom and why the records are forgotten. Both are kept in the audit trail.
-            deadline: The longest wait in seconds until all selected records are forgotten.
+            author, reason: Who forgets the records, and why. Both are kept in the audit trail.
+            deadline: Maximum number of seconds to wait until all selected records are forgotten.
             **named: At least one of the patterns of `show`. A `client` that is an address, together with a `sender` and
                 a `recipient`, selects that one triplet.
 
         Returns:
-            A dictionary with the number of records that were `forgotten`, and with the selection as a string (`named`).
+            A dictionary with the number of records that were `forgotten`, and the selection as a string (`named`).
 
         Raises:
-            Rejected: Nothing is named, a pattern is invalid, or too many selections were forgotten recently.
-            Unavailable: Either the cluster could not be reached, or the work was not finished within the deadline. In
-                the second case it goes on by itself.
+            Rejected: No pattern is given, a pattern is invalid, or too many selections were forgotten recently.
+            Unavailable: Either the cluster could not be reached, or the work did not finish within the deadline. In the
+                second case it continues in the background.
             OutcomeUnknown: The command was sent, and may or may not take effect.
         """
         end = time.monotonic() + deadline
@@ -187,16 +187,16 @@ class Records:
     aforget = twin(forget)
 
     def forgetting(self, /, *, author: str = "", reason: str = "", **named: str | None) -> Iterator[dict[str, Value]]:
-        """Do the same as `forget`, step by step, and for as long as it takes.
+        """Like `forget`, but report progress step by step, and run without a deadline.
 
-        The work begins when you iterate over the result. `once` does not cover this call, and workers may not make it.
+        The work starts when you iterate over the result. `once` does not cover this call, and workers may not make it.
 
         Returns:
-            An iterator over the result of `forget` so far, with the share of the records that are `searched`. If it is
-                closed early, the rest is forgotten slowly, with the mail.
+            An iterator over the running result of `forget`, with the fraction of the records `searched` so far. If you
+            close it early, the remaining records are forgotten slowly, as mail arrives.
         """
         steps = self._forget(named, author, reason, math.inf)
-        with outside_once():  # A client's stream carries no id, and the node must draw as many as a client does.
+        with outside_once():  # A client's stream carries no request id, and the node must use as many ids as a client.
             first = next(steps)
         yield first
         yield from steps
@@ -221,7 +221,7 @@ class Records:
             if searched == 1:
                 return
             began = time.monotonic()
-            with outside_once():  # A repetition needs fewer sweeps.
+            with outside_once():  # A retried call needs fewer sweeps.
                 for _ in range(sweeps - 1):
                     self._host.submit(NAME, ["sweep"], lambda result, error: None)
                 self._host.propose(NAME, ["sweep"], deadline=limits.CALL_SECONDS)
@@ -237,7 +237,7 @@ class Records:
                 waited_at = time.monotonic()
 
     def _begin_to_forget(self, selection: Selection, author: str, reason: str, deadline: float) -> bytes:
-        """Return the key of the selection's tombstone."""
+        """Propose the `forget` command for a selection, and return the key of its tombstone."""
         for feature in FEATURES.needed_for("greylist selection", selection.named):
             self._enable_feature(feature)
         command = ["forget", selection.named, author, self._host.name, reason]
@@ -245,7 +245,7 @@ class Records:
         return bytes(key)
 
     def header(self) -> dict[str, Value]:
-        """Return the values in the first line of an export."""
+        """Return the values for the header line of an export."""
 
         def read(tables: ReadTables, now: int) -> dict[str, Value]:
             settings = read_settings(tables).settings
@@ -256,10 +256,10 @@ class Records:
     aheader = twin(header)
 
     def export(self, form: Format = "jsonl") -> Iterator[str]:
-        """Export all records that have not expired, as the lines of a file that `load` reads.
+        """Export all unexpired records, as the lines of a file that `load` can read.
 
-        The records are read page by page while the caller iterates, so an export is no snapshot of one moment. For the
-        formats, see `mail.greylist.records.record_file`.
+        The records are read page by page while the caller iterates, so an export is not a point-in-time snapshot. For
+        the formats, see `mail.greylist.records.record_file`.
 
         Args:
             form: The format of the file, `jsonl` or `csv`.
@@ -276,23 +276,23 @@ class Records:
     def load(
         self, path: str | os.PathLike[str], *, author: str = "", reason: str = "", strict: bool = False
     ) -> dict[str, Value]:
-        """Import a file that `export` wrote, and merge its records with the existing ones on all nodes.
+        """Import a file written by `export`, and merge its records with the existing ones on all nodes.
 
-        Of a file that was edited or cut, the intact records are taken.
+        If the file was edited or truncated, its intact records are still imported.
 
         Args:
             path: The file, in either format.
-            author, reason: By whom and why the file is imported. Both are kept in the audit trail.
-            strict: If true, nothing is imported from a file that was edited or cut.
+            author, reason: Who imports the file, and why. Both are kept in the audit trail.
+            strict: If true, nothing is imported from a file that was edited or truncated.
 
         Returns:
-            A dictionary with the number of intact `records` in the file, of those that were merged (`joined`), and of
-            those that were left out as `expired` or `forgotten`. If lines are wrong, `warnings` names them.
+            A dictionary with the number of intact `records` in the file, the number that were merged (`joined`), and
+            the numbers skipped as `expired` or `forgotten`. If there are invalid lines, `warnings` lists them.
 
         Raises:
-            Rejected: The file cannot be read, is no export, was made with another `network4` or `network6`, has only
-                wrong records, or has a wrong line while `strict` is set. Nothing was imported.
-            Unavailable, OutcomeUnknown: The import was interrupted. It may be repeated.
+            Rejected: The file cannot be read, is not an export, was written with a different `network4` or `network6`,
+                has only invalid records, or has an invalid line while `strict` is set. Nothing was imported.
+            Unavailable, OutcomeUnknown: The import was interrupted. It is safe to retry.
         """
         return loaded(path, self.header(), self.put, author, reason, strict)
 
@@ -300,9 +300,9 @@ class Records:
 
     @draws_one_id
     def put(self, rows: list[list[Value]], why: list[Value] | None = None) -> list[int]:
-        """Merge up to 500 records, each [key, 0, row]. Return the numbers of joined, expired and forgotten ones.
+        """Merge up to 500 records, each [key, 0, row]. Return the counts of joined, expired and forgotten records.
 
-        The first records of a file come with `why`, which is [description, author, reason] for the audit trail.
+        The first batch of a file comes with `why`, which is [description, author, reason] for the audit trail.
         """
         origin = None if why is None else [why[0], why[1], self._host.name, why[2]]
         return self._host.propose(NAME, ["import", rows, origin])  # type: ignore[no-any-return]
@@ -311,13 +311,13 @@ class Records:
 
     @draws_one_id
     def put_clients(self, rows: list[list[Value]]) -> list[int]:
-        """Merge up to 500 records of clients [key, row]. Returns the same as `put`."""
+        """Merge up to 500 client records, each [key, row]. Return the same counts as `put`."""
         return self._host.propose(NAME, ["clients", rows])  # type: ignore[no-any-return]
 
     aput_clients = twin(put_clients)
 
     def acts(self, *, after: int = 0, limit: int = limits.SCAN_ROWS) -> list[RecordsAct]:
-        """Return up to `limit` removals and imports after the number `after`, in order."""
+        """Return up to `limit` audit entries for removals and imports, in order, starting after number `after`."""
         after = to_count(after, "after")
         limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: read_acts(tables, after, limit))
@@ -325,7 +325,7 @@ class Records:
     aacts = twin(acts)
 
     def _selected(self, named: dict[str, str | None]) -> Selection:
-        """Return the selection for `forget`: one triplet, if exactly that is named."""
+        """Return the selection for `forget`: a single triplet if the patterns specify exactly one."""
         match {name: value for name, value in named.items() if value is not None}:
             case {"client": client, "sender": sender, "recipient": recipient, **others} if (
                 not others and "/" not in client
@@ -336,7 +336,7 @@ class Records:
 
 
 class _Spellings(Selection):
-    """A selection that matches internationalised domains in either spelling."""
+    """A selection that matches internationalized domains in both their Unicode and ASCII spellings."""
 
     def __init__(self, named: dict[str, str | None]) -> None:
         self._all = [_selection(each) for each in _spellings(named)]
@@ -353,7 +353,7 @@ def _rows_of_a_read(selection: Selection | None) -> int:
 
 
 def _spellings(named: dict[str, str | None]) -> list[dict[str, str | None]]:
-    """Return `named` in every spelling of its domains, because records have the spelling that the client sent."""
+    """Return `named` in every spelling of its domains, because records keep the spelling that the client sent."""
     found = [named]
     for name, pattern in named.items():
         if isinstance(pattern, str):

@@ -1,7 +1,7 @@
-"""The addresses that local users write to, whose answers need not wait: `node.greylist.correspondents`.
+"""The addresses that local users write to, whose replies skip the wait: `node.greylist.correspondents`.
 
-A correspondent is the record of the expected answer, with the network `*`. So it is listed, exported and forgotten like
-a triplet, and it expires one `life` after the last mail to it.
+A correspondent is stored as the record of the expected reply, with the network `*`. It is therefore listed, exported
+and forgotten like any triplet. It expires one `life` after the last mail to it.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ log = logging.getLogger("raftcluster.greylist")
 _failures = QuietLog(log)
 
 BATCH_ROWS: Final = 100
-"""One command stores at most this many correspondents."""
+"""Maximum number of correspondents in one command."""
 PATH_BYTES: Final = 256
-"""An address in SMTP is at most this long (RFC 5321, 4.5.3.1.3)."""
+"""Maximum length of an address in SMTP (RFC 5321, 4.5.3.1.3)."""
 _LATEST: Final = 2**62
-"""New records carry this time in the far future, which the merge reduces according to cluster time."""
+"""Placeholder timestamp for new records, far in the future. The merge clamps it based on cluster time."""
 
 
 class Correspondents:
-    """The addresses that local users write to, learned from outgoing mail. Their answers pass without a wait.
+    """The addresses that local users write to, learned from outgoing mail. Their replies pass without a wait.
 
-    A correspondent expires one `life` after the last mail to it. Every method may be called from any thread.
+    A correspondent expires one `life` after the last mail to it. All methods may be called from any thread.
     """
 
     def __init__(self, host: Host, settings: KnownSettings) -> None:
@@ -58,8 +58,7 @@ class Correspondents:
     def add(self, mails: Outgoing) -> int:
         """Store the recipients of outgoing mails as correspondents of their senders, on all nodes.
 
-        Bounces and invalid addresses are left out. So is mail within one domain, because spam likes to forge its
-        answers.
+        Bounces and invalid addresses are skipped. So is mail within one domain, because spam often forges such replies.
 
         Args:
             mails: The envelope of each mail, as a pair of sender and recipient.
@@ -68,8 +67,8 @@ class Correspondents:
             The number of correspondents that were stored or renewed.
 
         Raises:
-            Rejected: The setting `correspondents` is off, or `mails` is no list of such pairs.
-            Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. A repetition is harmless.
+            Rejected: The setting `correspondents` is off, or `mails` is not a list of such pairs.
+            Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. It is safe to retry.
         """
         settings = self._settings.read("local").settings
         if not settings.correspondents:
@@ -85,10 +84,10 @@ class Correspondents:
     aadd = twin(add)
 
     def submit(self, sender: str | bytes, recipient: str | bytes) -> None:
-        """Do the same as `add` for one mail, without waiting for the cluster.
+        """Like `add` for a single mail, but without waiting for the cluster.
 
-        Nothing happens if the setting `correspondents` is off. A failure of the cluster is logged and not raised,
-        because it only makes the answer wait like other mail.
+        Does nothing if the setting `correspondents` is off. A cluster failure is logged rather than raised, because its
+        only effect is that the reply has to wait like other mail.
 
         Args:
             sender: The envelope sender, who is a local user.
@@ -103,20 +102,20 @@ class Correspondents:
 
     @draws_one_id
     def load(self, postfix_log: BufferedIOBase) -> int:
-        """Read a log of Postfix to its end, and `add` the outgoing mail in it.
+        """Read a Postfix log to its end, and `add` the outgoing mail in it.
 
-        Mail is outgoing if it came from the command `sendmail` or from an authenticated client, and was delivered by
+        Mail is outgoing if it came from the `sendmail` command or from an authenticated client, and was delivered by
         SMTP.
 
         Args:
-            postfix_log: The log, open for reading bytes. It may be a pipe, whose mail is added as it arrives.
+            postfix_log: The log, opened in binary mode. It may be a pipe, in which case mail is added as it arrives.
 
         Returns:
             The number of correspondents that were stored or renewed.
 
         Raises:
-            Rejected: The log has outgoing mail, and the setting `correspondents` is off.
-            Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. A repetition is harmless.
+            Rejected: The log contains outgoing mail, and the setting `correspondents` is off.
+            Unavailable, OutcomeUnknown: The cluster did not confirm all of them in time. It is safe to retry.
         """
         return sum(map(self.add, read_outgoing(postfix_log)))
 
@@ -129,7 +128,7 @@ class Correspondents:
 
 
 def _answer_to(sender: str | bytes, recipient: str | bytes) -> bytes:
-    """Return the packed triplet of the answer to a mail. The result is empty if none is expected."""
+    """Return the packed triplet of the reply to a mail, or empty bytes if no reply is expected."""
     if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
         return b""
     try:

@@ -1,4 +1,4 @@
-"""Keeps expiry going where mail brings too few log entries for it, as at an idle site after a large import."""
+"""Drives expiry when mail produces too few log entries to do so, as at an idle site after a large import."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from raftcluster.mail.greylist.machine import expiry, pace
 from raftcluster.mail.greylist.machine.machine import NAME
 
 OVERDUE_MS: Final = 90 * expiry.MINUTE_MS
-"""Entries are added once a key has been due for this long. A small site needs none, since it has one every hour."""
+"""How overdue a key must be before entries are added. A small site writes an entry every hour, so it needs none."""
 POLL_INTERVAL: Final = 60.0
-"""The node looks for such a key at this interval, in seconds."""
+"""Seconds between polls for overdue keys."""
 ENTRY_INTERVAL_MS: Final = pace.LONGEST_STEP_MS // 2
-"""An entry is added if expiry has made no step for this long."""
+"""How long expiry may go without a step before an entry is added."""
 
 
 class IdleExpiry(Background):
-    """Proposes commands from when expiry is overdue until it has caught up. Each node has one."""
+    """Background task on each node that proposes commands while expiry is overdue, until it has caught up."""
 
     def __init__(self, host: Host, gate: FeatureGate) -> None:
         super().__init__("expiry", first_pause=POLL_INTERVAL, postpone_seconds=POLL_INTERVAL)
@@ -34,7 +34,7 @@ class IdleExpiry(Background):
         return ENTRY_INTERVAL_MS / 1000 if self._is_behind else POLL_INTERVAL
 
     def _needs_entry(self, tables: ReadTables, time: int) -> bool:
-        """Note whether expiry is behind. Return True if it is, and neither mail nor another node moves it on."""
+        """Record whether expiry is behind. Return True if it is, and neither mail nor another node is advancing it."""
         if self._gate.is_hidden("greylist rule", "paced"):
             return False
         due_at = time if self._is_behind else max(0, time - OVERDUE_MS)

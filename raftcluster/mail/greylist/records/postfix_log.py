@@ -1,7 +1,7 @@
-"""Outgoing mail in Postfix's log, as syslog, the journal or `maillog_file` has it.
+"""Extracts outgoing mail from Postfix's log, as written by syslog, the journal or `maillog_file`.
 
-The lines of one message share a queue id. A message is outgoing if it came from the command `sendmail` (`pickup`) or
-from an authenticated client, and the `smtp` client has delivered it. Mail that is only forwarded is not outgoing.
+The lines of one message share a queue id. A message is outgoing if it came from the `sendmail` command (`pickup`) or
+from an authenticated client, and the `smtp` client delivered it. Mail that is only forwarded is not outgoing.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from raftcluster.internal import limits
 from raftcluster.internal.limits import MIB
 
 LOG_GAP_BYTES: Final = 256 * MIB
-"""Postfix's log may go on this long without a line end, because a rotation can leave a hole of zeros."""
+"""Longest accepted stretch of log without a newline. Log rotation can leave a hole full of zeros."""
 
 
 READ_BYTES: Final = 64 * limits.KIB
-"""This much of the log is read at once. No line of Postfix is longer."""
+"""Size of one read. No Postfix log line is longer."""
 QUEUED_MAX: Final = 100_000
-"""The reader remembers at most this many messages that are still in Postfix's queue."""
+"""Maximum number of messages that the reader tracks while they are still in Postfix's queue."""
 
 _LINE: Final = re.compile(rb"[^\[]*?(?<!\S)(\S+ +[^\s/]+)(?:/[\w-]+)*/(\w+)\[\d+\]: (\w+): (.*)")
 _FROM: Final = re.compile(rb"from=<(.*?)>, size=")
@@ -48,7 +48,7 @@ def read_outgoing(log: BufferedIOBase) -> Iterator[list[tuple[bytes, bytes]]]:
                     senders.popitem(last=False)
             elif message not in senders:
                 continue
-            elif is_received or text == b"removed":  # Queue ids are used again.
+            elif is_received or text == b"removed":  # Queue ids are reused.
                 del senders[message]
             elif daemon == b"qmgr" and (sender := _FROM.match(text)):
                 senders[message] = sender[1]

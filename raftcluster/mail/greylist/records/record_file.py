@@ -1,4 +1,4 @@
-"""Files of greylist records: JSON Lines or CSV, with a header line and a trailer that proves that the file is complete.
+"""Export files of greylist records: JSON Lines or CSV, with a header, and a trailer that proves the file complete.
 
     JSON Lines  {"raftcluster-greylist": 1, "node": ..., "time_ms": ..., "network4": 24, "network6": 64}
                 {"key": ..., "network": ..., "sender": ..., "recipient": ..., "first_ms": ..., "last_ms": ...,
@@ -7,9 +7,9 @@
     CSV         raftcluster-greylist,1,node,time_ms,network4,network6
                 a line with the names of the columns; one line per record; end,number,sha256
 
-Times are milliseconds of cluster time. Bytes of addresses that are no UTF-8 are escaped as by Python's
-`surrogateescape`. Under `privacy` network, sender and recipient are empty. In CSV an apostrophe stands before text that
-a spreadsheet would take for a formula.
+Times are in milliseconds of cluster time. Address bytes that are not valid UTF-8 are escaped as by Python's
+`surrogateescape`. With `privacy` on, the network, sender and recipient are empty. In CSV, text that a spreadsheet would
+interpret as a formula is prefixed with an apostrophe.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ Format = Literal["jsonl", "csv"]
 MAGIC: Final = "raftcluster-greylist"
 VERSION: Final = 1
 LINE_CHARACTERS: Final = 16 * limits.ADDRESS_BYTES
-"""The line of a record is at most this long, even if all of it is escaped."""
+"""Maximum length of a record's line, even if every character is escaped."""
 FAULTS_NAMED: Final = 100
-"""An import names this many wrong lines of a file, and only counts further ones."""
+"""Maximum number of invalid lines that an import reports individually. Further ones are only counted."""
 BATCH_ROWS: Final = 500
-"""One command imports at most this many records, which is the limit `machine.record_merge.ROWS_MAX`."""
+"""Maximum number of records in one import command. Matches `machine.record_merge.ROWS_MAX`."""
 BATCH_BYTES: Final = 96 * core_limits.KIB
-"""An import command is full when its packed records have reached this size."""
+"""Total size of packed records at which an import command is full."""
 
 _HEADER: Final = (MAGIC, *"node time_ms network4 network6".split())
 _COLUMNS: Final = tuple("key network sender recipient first_ms last_ms expires_ms passed counters".split())
@@ -54,11 +54,11 @@ _FROM_CSV: Final[dict[str, Callable[[str], Any]]] = {
     "passed": {"yes": True, "no": False}.__getitem__,
     "counters": json.loads,
 }
-"""The conversions of columns that are no text."""
+"""Parsers for the CSV columns that are not strings."""
 _FORMULA: Final = re.compile(r"""(?:^|(?<=;))(?=['" ]*+[=+@-])""")
-"""This matches the beginning of a formula, also for a spreadsheet that splits at semicolons.
+"""Matches the start of a formula, including in spreadsheets that split cells at semicolons.
 
-Leading apostrophes count as part of it, so that the apostrophe which guards a formula can be removed again.
+Leading apostrophes count as part of the formula, so that the guarding apostrophe can be removed again on import.
 """
 _GUARD: Final = re.compile(r"""(?:^|(?<=;))'(?=['" ]*+[=+@-])""")
 
@@ -102,9 +102,9 @@ def _export_lines(header: dict[str, Value], page: Callable[..., dict[str, Value]
 def loaded(
     path: str | os.PathLike[str], here: dict[str, Value], put: Put, author: str, reason: str, strict: bool = False
 ) -> dict[str, Value]:
-    """Import a file that `exported` wrote. `Records.load` describes the result, the errors and the other arguments.
+    """Import a file written by `exported`. See `Records.load` for the result, the errors and the other arguments.
 
-    `here` has this cluster's prefix lengths, and `put` merges a batch of records into the cluster's.
+    `here` holds this cluster's prefix lengths, and `put` merges a batch of records into the cluster's.
     """
     warnings: list[str] = []
     faults = 0
@@ -134,7 +134,7 @@ def loaded(
 
 
 def put_all(rows: Iterable[Row], put: Put, why: list[Value] | None) -> dict[str, int]:
-    """Merge rows in commands of a bounded size. Returns the numbers of `joined`, `expired` and `forgotten` ones."""
+    """Merge rows in commands of bounded size. Return the counts of `joined`, `expired` and `forgotten` rows."""
     total = [0, 0, 0]
     for batch in _batches(rows):
         total = [before + more for before, more in zip(total, put(batch, why), strict=True)]
@@ -163,7 +163,7 @@ def _json_counters(packed: bytes) -> str:
 
 
 def _json_line(key: bytes, row: bytes) -> str:
-    """Return the JSON of `shown` as a line. Writing it without the dictionary is about twice as fast."""
+    """Return the same data as `shown`, as a JSON line. Skipping the dictionary makes this about twice as fast."""
     first, last, expires, passed, nodes = HEAD.unpack_from(row)
     end = HEAD.size + nodes * NODE.size
     network, sender, recipient = map(encode_basestring_ascii, map(_text, triplet_of(row[end:]) or (b"", b"", b"")))
@@ -175,9 +175,9 @@ def _json_line(key: bytes, row: bytes) -> str:
 
 
 def _open_export(path: str | os.PathLike[str]) -> TextIO:
-    """Open the file in the encoding in which an editor may have saved it, UTF-8 or UTF-16.
+    """Open an export as UTF-8 or UTF-16, since an editor may have saved it in either.
 
-    No code page is guessed, because bytes that are no UTF-8 belong to addresses.
+    No code page is guessed, because bytes that are not valid UTF-8 belong to addresses.
     """
     with open(path, "rb") as file:
         is_wide = file.read(2) in (BOM_UTF16_LE, BOM_UTF16_BE)
@@ -186,9 +186,9 @@ def _open_export(path: str | os.PathLike[str]) -> TextIO:
 
 
 def _lines(file: TextIO) -> Iterator[tuple[int, str]]:
-    """Yield the lines with their numbers and their line feeds, leaving out empty ones and comments.
+    """Yield each line, including its line feed, with its number. Skip blank lines and comments.
 
-    A line that is too long is cut, and has no line feed.
+    An overlong line is truncated, and has no line feed.
     """
     read = partial(file.readline, LINE_CHARACTERS + 1)
     for number, line in enumerate(iter(read, ""), 1):
@@ -202,9 +202,9 @@ def _lines(file: TextIO) -> Iterator[tuple[int, str]]:
 
 
 def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], None]) -> Iterator[Row]:
-    """Yield the intact records, and call `on_fault` for each wrong line.
+    """Yield the intact records, and call `on_fault` for each invalid line.
 
-    `here` has this cluster's prefix lengths. Raises `Rejected` for a wrong header.
+    `here` holds this cluster's prefix lengths. Raises `Rejected` if the header is invalid.
     """
     digest = sha256()
     count = 0
@@ -275,7 +275,7 @@ def _record(
     if not all(type(each) is int for each in (first, last, expires)) or type(passed) is not bool:
         raise ValueError("has times that are no numbers, or has passed neither true nor false")
     triplet = Triplet(_raw(network), _raw(sender), _raw(recipient))
-    if "'" in sender + recipient and key_of(triplet.pack()).hex() != key:  # Earlier versions wrote no guards.
+    if "'" in sender + recipient and key_of(triplet.pack()).hex() != key:  # Older versions did not guard formulas.
         triplet = Triplet(*(_raw(_GUARD.sub("", each)) for each in (network, sender, recipient)))
     packed = triplet.pack() if any(triplet) else b""
     nodes = tuple((_raw(node).ljust(NODE_BYTES, b"\0"), deferred, passes) for node, deferred, passes in counters)
@@ -317,9 +317,9 @@ def _line(form: Format, names: Sequence[str], values: Sequence[Any], tag: str = 
 
 
 def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> list[Any]:
-    """Return the values in a line that `_line` made.
+    """Parse a line written by `_line`, and return its values.
 
-    Raises `ValueError`, `TypeError` or `LookupError` for any other.
+    Raises `ValueError`, `TypeError` or `LookupError` for any other line.
     """
     if form == "jsonl":
         found = json.loads(line)

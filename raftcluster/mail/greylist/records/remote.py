@@ -1,4 +1,4 @@
-"""The greylist's records in another process."""
+"""Access to the greylist's records from another process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CALLS: Final = CallTable()
 
 
 def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], Value]) -> dict[str, Value]:
-    """Return the arguments of `Records.put`, whose author is the second item of `why`."""
+    """Return the arguments of `Records.put`, with the author in `why` replaced by the one to be recorded."""
     if (why := arguments.get("why")) is None:
         return arguments
     match why:
@@ -33,7 +33,7 @@ def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], V
 
 
 class RemoteRecords(ApiPart):
-    """`Greylist.records` in another process, which reads and writes the files."""
+    """Proxy for `Greylist.records` in another process. Files are read and written by the calling process."""
 
     show, ashow = CALLS.call("greylist.records.show", Records.show, returns=Returns[RecordPageDict], right="change")
     forget, aforget = CALLS.call(
@@ -66,7 +66,7 @@ class RemoteRecords(ApiPart):
     def load(
         self, path: str | os.PathLike[str], *, author: str = "", reason: str = "", strict: bool = False
     ) -> dict[str, Value]:
-        """Read a file of `export` in this process, and import its records, as `Records.load` does."""
+        """Read an export file in this process and import its records, as `Records.load` does."""
         return loaded(path, self.header(), self.put, author, reason, strict)
 
     aload = twin(load)

@@ -1,4 +1,4 @@
-"""Adapts the greylist's rows to a restored cluster whose time is set back."""
+"""Adjusts the greylist's rows when a cluster is restored and its time is set back."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, GreylistTomb
 
 
 def rewind_greylist(tables: Tables, time: int) -> None:
-    """Date back to `time` what seems to have happened later. Dates of expiry stay.
+    """Clamp timestamps that lie in the future to `time`. Expiry times are left unchanged.
 
-    Otherwise a sender would wait until its first attempt has come, a row would seem damaged once its next use has put
-    its times out of order, a tombstone would cover new records, and expiry would pass over them.
+    Otherwise a sender would have to wait until the clock reached its first attempt, a row would look corrupt once its
+    next use put its timestamps out of order, tombstones would cover new records, and expiry would skip new records.
     """
     expiry.reset_cursor(tables)
     tables.delete(STATE, pace.EXPIRED_AT)

@@ -1,4 +1,4 @@
-"""Decides how fast the caller of `forget` drives the sweep: at full speed while no mail comes, and gently otherwise."""
+"""Throttling for the sweep of `forget`: full speed while no mail arrives, and slower otherwise."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from typing import Final
 from raftcluster.internal.duty_cycle import rest_after
 
 SWEEPS_AT_ONCE: Final = 8
-"""Up to this many sweeps form a round, and share the cost of a log entry."""
+"""Maximum number of sweeps in a round. They share the cost of one log entry."""
 ROUND_SECONDS: Final = 0.025
-"""While mail comes, a round that takes longer is made smaller, because checks wait for it."""
+"""Target duration of a round while mail is arriving. Longer rounds are shrunk, because checks wait for them."""
 SWEEP_SHARE: Final = 1 / 3
-"""While mail comes, the rounds take this share of the time."""
+"""Fraction of the time spent on sweeping while mail is arriving."""
 
 
 def plan_round(sweeps: int, seconds: float, *, has_mail: bool) -> tuple[float, int]:
-    """Return the rest before the next round and its number of sweeps, after `sweeps` have taken `seconds`."""
+    """Return the pause before the next round and its number of sweeps, given that `sweeps` took `seconds`."""
     more = min(2 * sweeps, SWEEPS_AT_ONCE)
     if not has_mail:
         return 0.0, more

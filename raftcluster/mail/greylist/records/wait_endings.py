@@ -1,9 +1,30 @@
-"""Brings the records up to date after mail has passed without a look at them.
+"""Updates greylist records in the background after mail has passed without consulting them.
 
-Such mail is exempt, comes from an allowed client or a correspondent, or has met an outage. If it had waited before, its
-record would go on saying so. If the help desk has let it through, the greylist would not learn its sender.
+Normally the check that lets a retry pass also updates the triplet's record. Some passes bypass the record, however: the
+mail is exempt, comes from an auto-allowed client or a correspondent, or arrives during an outage. That causes two
+problems:
 
-The work follows the verdict, so that no check waits for it, and writes only in these two cases.
+1. If the mail was deferred earlier, its record still ends with that deferral, so the help desk would keep showing
+   delivered mail as waiting (see `wait_states`).
+2. If the mail passed because the help desk put its sender on the allowlist, the greylist never learns the triplet, so
+   the sender would have to wait again once that entry is gone.
+
+For example:
+
+    10:00  Mail from bob@example.org is deferred. Its record counts one deferral.
+    10:02  The help desk allows bob@example.org.
+    10:05  The retry passes because of the allowlist. The check does not touch the record.
+    10:05  This module marks the wait as ended (problem 1), and stores the triplet as known (problem 2).
+
+The work happens after the verdict, so that no check has to wait for it:
+
+1. `add` receives every verdict, and queues the passes that bypassed the record.
+2. The background thread takes a few passes at a time. `_prepare` derives the keys of each, and decides whether its
+   triplet should be learned.
+3. `_read_commands` looks up the records of earlier attempts in a single read, and builds the merge commands.
+4. The thread proposes those commands. If neither problem applies, there are none, and nothing is written.
+
+This is best effort: the queue is bounded and kept only in memory, and nothing is done while `replicate` is off.
 """
 
 from __future__ import annotations
@@ -38,25 +59,25 @@ from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 MAX_PASSES: Final = 10_000
-"""This many passes may wait for their turn. Beyond that, the oldest are dropped."""
+"""Queue capacity. On overflow, the oldest passes are dropped."""
 PASSES_PER_SECOND: Final = 200
-"""A node looks up at most this many passes a second, so that a flood of exempt mail does not slow other checks."""
+"""Rate limit for lookups on each node, so that a flood of exempt mail does not slow down other checks."""
 STEP_PASSES: Final = 16
-"""One read looks up this many passes. Checks wait meanwhile."""
+"""Number of passes looked up in one read. Checks are blocked during the read."""
 RETRY_INTERVAL: Final = 2.0
-"""Without a quorum, the node tries again at this interval, in seconds."""
+"""Seconds between retries while there is no quorum."""
 
 _CLOCK_MARGIN_MS: Final = 1_000
-"""The cluster time of a pass is estimated, so a deferral counts as later only if it is later by this much."""
+"""Tolerance for the estimated cluster time of a pass. A deferral counts as later only beyond this margin."""
 _NOTHING_TO_NOTE: Final = frozenset(("new", "early", "waited", "known", "sender", "inherited", "authenticated"))
-"""A verdict with one of these reasons is in its record already, or is about mail that never waits."""
+"""Verdict reasons that need no follow-up: the check already updated the record, or such mail never waits."""
 
 
 class _Pass(NamedTuple):
     mail: Mail
     reason: str
     at: float
-    """The moment of `time.monotonic()` at which the mail has passed."""
+    """When the mail passed, by `time.monotonic()`."""
 
 
 class _LookUp(NamedTuple):
@@ -67,7 +88,7 @@ class _LookUp(NamedTuple):
 
 
 class WaitEndings(Background):
-    """Takes all verdicts of this node. Any thread may call it."""
+    """Receives all of this node's verdicts, and updates the records that passes have bypassed. Thread-safe."""
 
     def __init__(self, host: Host, settings: KnownSettings, lists: GreylistLists, dns: DnsChecks | None) -> None:
         super().__init__("wait-endings", postpone_seconds=RETRY_INTERVAL, close_seconds=1.0)
@@ -78,10 +99,10 @@ class WaitEndings(Background):
         self._dns = dns
         self._queue: deque[_Pass] = deque(maxlen=MAX_PASSES)
         self.is_idle = True
-        """True while the thread waits for a pass."""
+        """Whether the thread is waiting for a pass to be queued."""
 
     def add(self, mail: Mail, verdict: Verdict) -> None:
-        """Queue a mail if it has passed without a look at its records. This never waits."""
+        """Queue a mail if it passed without its record being consulted. Never blocks."""
         if verdict.reason not in _NOTHING_TO_NOTE and verdict.action == PASS:
             self._queue.append(_Pass(mail, verdict.reason, time.monotonic()))
             if self.is_idle:
@@ -89,14 +110,14 @@ class WaitEndings(Background):
                 self.wake()
 
     def add_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
-        """Do the same as `add` for each mail of a batch."""
+        """Call `add` for each mail of a batch."""
         for mail, verdict in zip(mails, verdicts, strict=True):
             if verdict.reason not in _NOTHING_TO_NOTE:
                 self.add(mail, verdict)
 
     def _step(self) -> float:
         self.is_idle = not self._queue
-        if not self._queue:  # The queue is read again, because a pass may have come just before the flag was set.
+        if not self._queue:  # Check again: a pass may have been queued just before the flag was set.
             return UNTIL_WOKEN
         passes = [self._queue.popleft() for _ in range(min(STEP_PASSES, len(self._queue)))]
         try:
@@ -118,10 +139,16 @@ class WaitEndings(Background):
             self._host.propose(NAME, command)
 
     def _prepare(self, current: SettingsRevision, passed: _Pass) -> _LookUp:
-        """Do the part of the work that needs no tables, and so can stay off the tick thread."""
+        """Build the lookup for a pass, and decide whether its triplet should be learned.
+
+        It is learned if a help desk entry allowed the mail and the client is credible: SPF confirms its pool, it is in
+        one of the entry's networks, or its name is not suspicious. None of this needs the tables, so it stays off the
+        tick thread.
+        """
         mail = passed.mail
         make_request = partial(CheckRequest, self._host.id, self._node, current, mail, None)
-        # SPF was not asked about most of this mail. To assume its pool is harmless, since an ending changes no verdict.
+        # Most of this mail had no SPF lookup. Assuming that it belongs to its sender's pool is harmless, because
+        # marking a wait as ended changes no verdict.
         request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
         desk_entries = self._lists.index().desk_entries
         networks = desk_entries.networks(request.sender)
@@ -155,12 +182,12 @@ class WaitEndings(Background):
         return [[verb, its_rows] for verb, its_rows in rows.items() if its_rows]
 
     def _learn(self, request: CheckRequest, tables: ReadTables, now: int, rows: dict[str, list[Value]]) -> None:
-        """Add the rows that the mail would have earned by waiting: its record, its aliases and a pass of its client."""
+        """Add to `rows` what the mail would have earned by waiting: its record, its aliases and a client pass."""
         life = request.waits.life
         known = Record(now, now, now + life, True, ((self._node, 0, 1),), request.triplet)
         rows["merge"].append([request.key, 0, known.pack()])
         rows["aliases"] += [[alias, request.key] for alias in earned(request.aliases, passed=True)]
-        # Only mail that has come back counts towards allowing its whole network.
+        # Only mail that was deferred and then retried counts toward auto-allowing its whole network.
         record = read_record(tables, request.key)
         if request.current.auto_allow and record is not None and now < record.expires and ends_with_deferral(record):
             if client := count_pass(read_client(tables, request.network), request.network, now, life):

@@ -1,11 +1,12 @@
-"""Reads from a record whether its mail still waits, and lets waiting mail through.
+"""Determines from a record whether its mail is still waiting, and lets waiting mail through.
 
-A record shows the verdicts that were taken from it. Three other facts are kept in ways that every release can store:
+A record reflects only the verdicts that were based on it. Three other facts are encoded in ways that every release can
+store:
 
-* Mail that was let through has a record that has passed, but has counted no pass yet.
-* When waiting mail passes without a look at its record, `wait_endings` sets the record's counter `ENDED` to the number
-  of its deferrals. No verdict depends on that counter.
-* A deferral during `training` was a pass. The history of the settings tells when that was on.
+* Mail that was let through has a record that is marked as passed but has not counted a pass yet.
+* When waiting mail passes without its record being consulted, `wait_endings` sets the record's `ENDED` counter to its
+  number of deferrals. No verdict depends on that counter.
+* A deferral during `training` was really a pass. The settings history shows when training was on.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES
 _Switch = Literal["training", "privacy"]
 
 ENDED: Final = node_label("exempt")
-"""This label stands among those of the nodes in a record's counters."""
+"""Pseudo node label in a record's counters. Its pass count is the number of deferrals whose wait has ended."""
 
 
 def count_deferrals(record: Record) -> int:
@@ -31,7 +32,7 @@ def count_deferrals(record: Record) -> int:
 
 
 def ends_with_deferral(record: Record) -> bool:
-    """Return True if the last attempt that the record has counted is a deferral."""
+    """Return True if the last attempt counted in the record was deferred."""
     if record.passed and any(passes for node, _, passes in record.counters if node != ENDED):
         return False
     ended = sum(passes for node, _, passes in record.counters if node == ENDED)
@@ -39,27 +40,27 @@ def ends_with_deferral(record: Record) -> bool:
 
 
 def with_ended_wait(record: Record, time: int) -> Record:
-    """Return the record after its mail has passed at `time` without a look at it."""
+    """Return the record with its wait marked as ended, for mail that passed at `time` without consulting it."""
     return join(record, record._replace(last=time, counters=((ENDED, 0, count_deferrals(record)),)))
 
 
 class WaitStates:
-    """Tells the state of the mail of any host. Any thread but the tick thread may call it."""
+    """Reports whether mail is still waiting, whichever host saw it. Thread-safe, but not for the tick thread."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._revision = -1
+        # (time, new value) for each change of a setting up to `_revision`, newest first.
         self._switches: dict[_Switch, list[tuple[int, bool]]] = {}
-        """Each change of a setting up to that revision, as its time and the new value, newest first."""
 
     def now(self) -> int:
         """Return the cluster's time, in milliseconds."""
         return self._host.query(NAME, lambda _, now: now)
 
     def find(self, keys: list[bytes]) -> dict[bytes, tuple[Record, bool]]:
-        """Return the records with these keys, each with True if its last attempt has passed.
+        """Return the records with these keys, each paired with whether its last attempt passed.
 
-        A record is left out if it has expired, or if its mail has waited for a whole window without an attempt.
+        A record is omitted if it has expired, or if its mail has been waiting for a whole window without a retry.
         """
 
         def read(tables: ReadTables, now: int) -> dict[bytes, tuple[Record, bool]]:
@@ -77,7 +78,7 @@ class WaitStates:
         return self._host.query(NAME, read)
 
     def make_known(self, key: bytes, record: Record, why: tuple[str, str, str] | None, deadline: float) -> None:
-        """Let the triplet pass from now on. `why` has a description, the author and a reason for the audit trail."""
+        """Mark the triplet as known, so that it passes. `why` is (description, author, reason) for the audit trail."""
         life = self._host.query(NAME, lambda tables, _: read_settings(tables).waits.life)
         known = record._replace(passed=True, expires=record.last + life)
         origin = None
@@ -87,7 +88,7 @@ class WaitStates:
         self._host.propose(NAME, ["import", [[key, 0, known.pack()]], origin], deadline=deadline)
 
     def history_of(self, setting: _Switch) -> Callable[[float], bool]:
-        """Return a function that says whether the setting was on at a time, in milliseconds."""
+        """Return a function that reports whether `setting` was on at a given time, in milliseconds."""
         return self._host.query(NAME, lambda tables, _: self._history_of(tables, setting))
 
     def _history_of(self, tables: ReadTables, setting: _Switch) -> Callable[[float], bool]:
@@ -101,6 +102,6 @@ class WaitStates:
                 for _, changes, _, _, changed_at, _ in read_settings_history(tables, limits.SCAN_ROWS)
                 if setting in changes
             ]
-        # The last switch may be older than the history.
+        # The setting's last change may be older than the retained history.
         switches = self._switches[setting] or [(0, getattr(current.settings, setting))]
         return lambda time: next((is_on for changed_at, is_on in switches if changed_at <= time), False)

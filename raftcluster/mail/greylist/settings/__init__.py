@@ -1,5 +1,5 @@
-"""A node's part in the greylist's settings, which `machine.settings` defines.
+"""Node-side handling of the greylist's settings, which `machine.settings` defines.
 
-`known` keeps them in memory for checks. `texts` reads their values as people write them, and `first_settings` makes
-those of a new cluster.
+`known` caches them in memory for checks. `texts` parses their human-readable values, and `first_settings` creates the
+initial settings of a new cluster.
 """

@@ -1,6 +1,7 @@
-"""Makes the first revision of the greylist's settings on the founding node, from the options of `init`.
+"""Creates the first revision of the greylist's settings on the founding node, from the options of `init`.
 
-With `lab`, it has `lab` on; programs rely on that. With `two_hosts`, each host greylists while the other is down.
+The `lab` option turns on the `lab` setting; applications rely on that. The `two_hosts` option lets each host keep
+greylisting while the other is down.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from raftcluster.membership.node_record import TWO_HOSTS
 
 
 class FirstSettings(Background):
-    """Makes the first revision as soon as there is a leader, unless one exists. `facts` is the content of node.json."""
+    """Background task that creates the first revision as soon as there is a leader, unless one already exists.
+
+    `facts` is the content of node.json.
+    """
 
     def __init__(self, greylist: Greylist, facts: Mapping[str, Any]) -> None:
         self._greylist = greylist

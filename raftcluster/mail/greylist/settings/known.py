@@ -1,8 +1,8 @@
-"""The settings under which this node makes its checks.
+"""The node's cached copy of the settings, which its checks use.
 
-A check must not wait for a read of the settings, so the node keeps them in memory. Each command names their revision,
-and the state machine answers one of an older revision with the present settings. Exempt mail has no command, so the
-settings are also read again if no answer has confirmed them for a second.
+A check must not wait for a read of the settings, so the node keeps them in memory. Each command carries their revision,
+and the state machine answers a command with an older revision by returning the current settings. Exempt mail sends no
+command, so the settings are also reread if no answer has confirmed them for a second.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 FRESH_SECONDS: Final = 1.0
-"""Settings that were neither read nor confirmed for this long are read again before the next check."""
+"""How long settings stay fresh after being read or confirmed. Stale settings are reread before the next check."""
 
 
 class KnownSettings:
-    """Keeps the newest settings that this node has seen. Any thread may call it."""
+    """Cache of the newest settings that this node has seen. May be called from any thread."""
 
     def __init__(self, host: Host, gate: FeatureGate, brief_reads: BriefReads) -> None:
         self._host = host
         self._gate = gate
         self._brief_reads = brief_reads
+        # By `time.monotonic()`.
         self._stale_at = 0.0
-        """The settings are stale after this moment of `time.monotonic()`."""
         self.known: SettingsRevision | None = None
-        """These are the newest settings, or None until they are first read."""
+        """The newest settings, or None until they are first read."""
         host.on_apply("cluster", self._on_cluster_changed)
 
     def fresh(self) -> SettingsRevision:
@@ -49,11 +49,11 @@ class KnownSettings:
 
     @property
     def due(self) -> bool:
-        """True if `fresh` would read."""
+        """Whether `fresh` would have to read the tables."""
         return self.known is None or time.monotonic() > self._stale_at
 
     def read(self, consistency: Consistency, deadline: float = limits.CALL_SECONDS) -> SettingsRevision:
-        """Read the settings from the tables. Raises one of `CANNOT_DECIDE`."""
+        """Read the settings from the tables. Raises one of `CANNOT_DECIDE` on failure."""
         return self._host.query(
             NAME,
             lambda tables, _: self._complete(read_settings(tables), tables),
@@ -71,12 +71,12 @@ class KnownSettings:
             return self.known or SettingsRevision(0, {})
 
     def confirm(self, current: SettingsRevision) -> None:
-        """Note that the cluster has just decided a check under these settings, which shows that they are in force."""
+        """Record that the cluster just decided a check under these settings, which shows that they are current."""
         if current is self.known:
             self._stale_at = time.monotonic() + FRESH_SECONDS
 
     def adopt(self, revision: int, changes: Mapping[str, Value]) -> SettingsRevision:
-        """Take the newer settings with which a check was answered, and return them."""
+        """Adopt the newer settings that came back in answer to a check, and return them."""
         if (known := self.known) is not None and known.revision == revision:
             return known
         current = SettingsRevision(revision, changes)
@@ -86,7 +86,7 @@ class KnownSettings:
             return current
 
     def _complete(self, current: SettingsRevision, tables: ReadTables) -> SettingsRevision:
-        """Return a copy of the settings with all that requests need. The tick thread calls this.
+        """Return a copy of the settings with `has_aliases` and `former_widths` filled in. Runs on the tick thread.
 
         The copy becomes `known`, unless the known settings are newer.
         """

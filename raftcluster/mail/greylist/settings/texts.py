@@ -1,4 +1,4 @@
-"""The values of the greylist's settings as people write them."""
+"""Parsing of human-readable values for the greylist's settings."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from raftcluster.mail.greylist.machine.settings import CHOICES, DURATIONS
 
 
 def to_stored(name: str, value: Value) -> Value:
-    """Return the value that a setting stores: seconds for a text such as `5m`, and a choice in lower case.
+    """Convert a value to its stored form: a duration such as `5m` to seconds, and a choice to lowercase.
 
-    Raises `Rejected` for a text that is no time. The state machine judges all else.
+    Raises `Rejected` for an invalid duration. The state machine validates everything else.
     """
     if not isinstance(value, str):
         return value
