@@ -1,5 +1,5 @@
-"""The report on greylisting, made of the mail log.
+"""The greylisting report, computed from the mail log.
 
-Begin with `figures`, which counts the mails that `maillog.waits` finds. `rows` has the keys, `tables` words the
-figures, and `page` draws them. `web/` is the report's card on the status page.
+Start with `figures`, which counts the mails that `maillog.waits` finds. `rows` defines the keys, `tables` turns the
+figures into sentences and tables, and `page` renders them as HTML. `web/` is the report's card on the status page.
 """

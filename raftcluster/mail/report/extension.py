@@ -1,4 +1,4 @@
-"""The mail report as an extension of the node: it adds the report to the status page."""
+"""The node extension that adds the mail report to the status page."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.report.process import make_report
 
 WEB_REPORT_SECONDS: Final = 300.0
-"""The web server answers with the same report for this long, which bounds what its readers cost."""
+"""How long the web server caches a report, which bounds the load that its readers cause."""
 
 
 PERIOD_DAYS: Final = (1, 7)
@@ -22,7 +22,7 @@ PERIOD_DAYS: Final = (1, 7)
 
 
 class ReportExtension(Extension):
-    """Makes reports on the mail logs of all members."""
+    """Builds reports from the mail logs of all members."""
 
     name = "report"
 
@@ -33,7 +33,7 @@ class ReportExtension(Extension):
         self._closing = context.closing
 
     def article(self, since: float) -> str:
-        """See `Node.report_article`."""
+        """Return the report as an HTML `article`. See `Node.report_article`."""
         return make_report(self._maillog.cluster_logs.sources(), since, self._closing)
 
     def page_part(self) -> PagePart:

@@ -1,7 +1,7 @@
 """The figures of the report, counted in one pass over the mail log.
 
-The unit is a mail to one recipient, not an attempt. It counts for the hour and the node of its first attempt, wherever
-it ends; so the log is read from some time before the period to some time after it.
+The unit is a mail to one recipient, not an attempt. A mail is attributed to the hour and node of its first attempt,
+wherever its last attempt arrives. The log is therefore read from some time before the period to some time after it.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from raftcluster.mail.maillog.waits import SILENCE_SECONDS, MailWait, OpenWaits,
 from raftcluster.mail.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
 
 REPORT_CLIENTS: Final = 30_000
-"""A report ranks this many clients by their mail that never came back."""
+"""Maximum number of clients tracked for the ranking of mail that never came back."""
 
 
 WAIT_BOUNDS: Final = (60, 300, 600, 1_800, 3_600, 14_400)
 HOURLY_SECONDS: Final = 3 * 86_400
-"""The longest period that is also counted by hours."""
-_QUARTER: Final = 900  # Every zone's hours begin at a multiple of it.
+"""The longest period that is also broken down by hour."""
+_QUARTER: Final = 900  # In every time zone, hours start at a multiple of this.
 
 
 def greylist_report(
@@ -40,19 +40,19 @@ def greylist_report(
     until: float | None = None,
     limit: int = 10,
 ) -> GreylistReport:
-    """Count the mail that greylisting has stopped and delayed. Days are those of this process's time zone.
+    """Count the mail that greylisting has stopped and delayed. Days follow this process's time zone.
 
     Args:
         logs: The source of the mail logs: `node.logs`, `client.logs`, or `partial(read_logs, path)`.
-        since: The beginning of the period, in seconds since the epoch. By default it is that of the log.
-        until: The end of the period. By default it is now.
+        since: The start of the period, in seconds since the epoch. The default is the start of the log.
+        until: The end of the period. The default is now.
         limit: The length of each ranking.
 
     Returns:
-        The report as plain data. docs/reference/json.md has the keys.
+        The report as plain data. docs/reference/json.md describes the keys.
 
     Raises:
-        Rejected: The period or the limit is wrong.
+        Rejected: The period or the limit is invalid.
     """
     now = time.time()
     for name, value in (("since", since), ("until", until)):
@@ -83,12 +83,12 @@ def greylist_report(
 
 
 def local(seconds: float) -> datetime:
-    """Return the time in this process's zone."""
+    """Convert a Unix time to a datetime in this process's time zone."""
     return datetime.fromtimestamp(seconds, UTC).astimezone()
 
 
 class _Tally:
-    """The outcomes of some mail, and the seconds that the delayed mail has waited."""
+    """Counters for a group of mails: their outcomes, and how many seconds the delayed ones waited."""
 
     def __init__(self) -> None:
         self.outcomes = Counter[Outcome]()
@@ -124,20 +124,20 @@ class _Figures:
         self._now = now
         self._limit = limit
         self._oldest = until
+        # Keyed by (node, quarter of an hour).
         self._tallies = defaultdict[tuple[str, int], _Tally](_Tally)
-        """The tallies by node and quarter of an hour."""
         self._reasons = Counter[str]()
         self._causes = Counter[str]()
         self._longest: list[MailWait] = []
         self._waiting: list[MailWait] = []
+        # For each client: its number of mails, its number of attempts, and its latest mail.
         self._stopped: dict[str, tuple[int, int, MailWait]] = {}
-        """For each client, the numbers of its mails and attempts, and the latest of the mails."""
         self._silent: dict[str, str] = {}
         self._lost = 0
         self.has_overflowed = False
 
     def read(self, batches: Batches) -> Iterator[Logged]:
-        """Yield the greylist's entries, and note what the log lacks."""
+        """Yield the greylist's log entries, and record any gaps in the log."""
         for entries, notices in map(to_batch, batches):
             self._silent.update(notices)
             for each in entries:
@@ -165,18 +165,18 @@ class _Figures:
             client = wait.origins[0]
             mails, attempts, _ = self._stopped.get(client, (0, 0, wait))
             self._stopped[client] = mails + 1, attempts + wait.attempts, wait
-            if len(self._stopped) > REPORT_CLIENTS:  # Those with least mail make room for later ones.
+            if len(self._stopped) > REPORT_CLIENTS:  # Evict the clients with the least mail.
                 ranked = sorted(self._stopped.items(), key=lambda each: (each[1][0], bool(each[1][2].pool)))
                 self._stopped = dict(ranked[len(ranked) // 2 :])
                 self.has_overflowed = True
 
     def _rank(self, ranking: list[MailWait], wait: MailWait) -> None:
-        """Keep the mail that was tried for longest; of the rest, that of mail servers."""
+        """Insert a mail into a ranking by longest wait, preferring mail servers on ties, and trim it to the limit."""
         insort(ranking, wait, key=lambda each: (-each.seconds, not each.pool))
         del ranking[self._limit :]
 
     def _count(self, node: str, began: float, outcome: Outcome) -> _Tally | None:
-        """Count the mail, and return its tally. Return None if the mail is of another period."""
+        """Count a mail and return its tally, or return None if the mail is outside the period."""
         if not self._since <= began < self._until:
             return None
         tally = self._tallies[node, int(began // _QUARTER)]
@@ -216,7 +216,7 @@ class _Figures:
         }
 
     def _series(self, since: float, form: str) -> list[tuple[str, Counts]]:
-        """Return a row per day or hour. In the period's last year, those without mail have a row, too."""
+        """Return a row per day or hour. Within the period's last year, days or hours without mail get a row too."""
         rows = defaultdict[str, _Tally](_Tally)
         if self._tallies:
             hours = range(int(max(since, self._until - 366 * 86_400)), int(self._until), 3_600)

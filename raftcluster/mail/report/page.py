@@ -1,7 +1,7 @@
-"""The report as one HTML page with plots. It has no script and loads nothing.
+"""Renders the report as one HTML page with plots. The page has no scripts and loads no resources.
 
-The page is a tree of elements, whose serialiser escapes every text and attribute: no markup is ever joined with a
-value. All styles are below the class `greylist-report`, and there are no ids, so another page can embed it.
+It is built as an element tree, whose serializer escapes all text and attributes, so markup is never concatenated with a
+value. All styles are scoped to the class `greylist-report`, and there are no ids, so another page can embed it.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ STYLE: Final = """
 
 
 def report_html(report: GreylistReport, *, fragment: bool = False) -> str:
-    """Return a report as an HTML page. The text is ASCII, so any encoding will do.
+    """Return a report as an HTML page. The result is pure ASCII, so any encoding will do.
 
     Args:
         report: The result of `greylist_report`.
@@ -119,9 +119,9 @@ def _plots(parent: Element, report: GreylistReport) -> None:
 
 
 def _plot(parent: Element, title: str, outcomes: Sequence[Outcome], bars: Bars) -> None:
-    """Draw stacked bars. Each of `bars` has its label at the axis, its full name and its counts.
+    """Draw a stacked bar chart. Each item of `bars` is (axis label, full name, counts).
 
-    Widths are in per cent, so that texts keep their size.
+    Widths are percentages, so that text keeps its size when the chart is resized.
     """
     section = _add(parent, "section")
     _add(section, "h2", title)
@@ -150,7 +150,7 @@ def _plot(parent: Element, title: str, outcomes: Sequence[Outcome], bars: Bars) 
 
 
 def _ticks(highest: int) -> range:
-    """Return at most six round numbers from 0 to at least `highest`."""
+    """Return axis ticks: at most six round numbers, from 0 to at least `highest`."""
     steps = (digit * 10**power for power in range(20) for digit in (1, 2, 5))
     step = next(each for each in steps if 5 * each >= highest)
     return range(0, max(1, highest) + step, step)
@@ -178,5 +178,5 @@ def _add(parent: Element, tag: str, text: str = "", /, **attributes: str | int) 
     named = {name.rstrip("_").replace("_", "-"): str(value) for name, value in attributes.items() if value != ""}
     element = SubElement(parent, tag, named)
     element.text = text
-    element.tail = "\n"  # Reports are sent by mail, where lines are short.
+    element.tail = "\n"  # Reports are sent by mail, which limits the length of lines.
     return element

@@ -1,8 +1,8 @@
-"""Input for postgrey's program `postgreyreport`.
+"""Generates input for postgrey's `postgreyreport` program.
 
-That program does not read postgrey's log. It reads the deferrals in Postfix's, and lists those that have not passed
-according to postgrey's database. Without postgrey the database learns of no pass, so the mail that has passed is left
-out here.
+That program does not read postgrey's log. It reads the deferrals in Postfix's log, and lists those that have not passed
+according to postgrey's database. Without postgrey running, that database never learns of a pass, so mail that has
+passed is filtered out here instead.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from raftcluster.mail.maillog.waits import MailWait, OpenWaits
 
 
 def postgreyreport_lines(batches: Batches) -> Iterator[str]:
-    """Yield a line for each attempt of the mail that has not passed, as Postfix logs it.
+    """Yield a line in Postfix's log format for each attempt of a mail that has not passed.
 
     Args:
-        batches: The mail logs, as `node.logs`, `client.logs` and `read_logs` return them.
+        batches: The mail logs, as returned by `node.logs`, `client.logs` and `read_logs`.
     """
     waits = OpenWaits()
     lines = defaultdict[MailWait, list[str]](list)

@@ -1,7 +1,8 @@
-"""The mail report, made by a child process with low priority.
+"""Builds the mail report in a low-priority child process.
 
-A week of mail takes seconds or minutes of CPU, which a thread would take from the checks. So the node only passes on
-the pages of the logs that the child asks for, unparsed. The child ends when the node's end of the pipes is closed.
+A week of mail takes seconds or minutes of CPU time, which a thread would take away from the checks. The node therefore
+only forwards the log pages that the child requests, without parsing them. The child exits when the node's end of the
+pipes is closed.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ _PROGRAM: Final = f"import os\nos.nice(5)\nfrom {__name__} import main\nmain()"
 
 
 def make_report(sources: Mapping[str, Source], since: float, closing: threading.Event) -> str:
-    """Wait for the report on these logs, and return it as an HTML `article`.
+    """Build the report on these logs in a child process, wait for it, and return it as an HTML `article`.
 
-    This closes the sources. Raises `Unavailable` or `Refusal`.
+    Closes the sources. Raises `Unavailable` or `Refusal` on failure.
     """
     try:
         with subprocess.Popen(interpreter.command(_PROGRAM), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
@@ -55,7 +56,7 @@ def make_report(sources: Mapping[str, Source], since: float, closing: threading.
 
 
 def main() -> None:
-    """Make the report. This is the program of the child process."""
+    """Build the report. This is the entry point of the child process."""
     from raftcluster.mail.report.figures import greylist_report
     from raftcluster.mail.report.page import report_html
 

@@ -1,4 +1,4 @@
-"""The keys of the report, for the terminal, the page and JSON alike; docs/reference/json.md explains them."""
+"""The report's data types, shared by the terminal, HTML and JSON output. docs/reference/json.md explains the keys."""
 
 from typing import Final, Literal, TypedDict, get_args
 
@@ -7,7 +7,7 @@ OUTCOMES: Final[tuple[Outcome, ...]] = get_args(Outcome)
 
 
 class Counts(TypedDict):
-    """The outcomes of some mail, and the seconds that the delayed mail has waited."""
+    """Statistics for a group of mails: their outcomes, and how many seconds the delayed ones waited."""
 
     mails: int
     at_once: int
@@ -20,25 +20,25 @@ class Counts(TypedDict):
 
 
 class DayRow(Counts):
-    """The mail of a local day."""
+    """The counts for one day, in local time."""
 
     day: str
 
 
 class HourRow(Counts):
-    """The mail of a local hour."""
+    """The counts for one hour, in local time."""
 
     hour: str
 
 
 class NodeRow(Counts):
-    """The mail whose first attempt came to a node."""
+    """The counts for the mail whose first attempt arrived at one node."""
 
     node: str
 
 
 class WaitsRow(TypedDict):
-    """The delayed mail from the row before up to `below` seconds."""
+    """One bucket of the wait histogram: mail delayed from the previous row's bound up to `below` seconds."""
 
     below: int | None
     mails: int
@@ -62,14 +62,14 @@ class MailRow(FirstAttempt):
 
 
 class DelayedRow(MailRow):
-    """A mail that has passed after a wait."""
+    """A mail that passed after a wait."""
 
     seconds: int
     why: str
 
 
 class StoppedRow(MailRow):
-    """A client whose mail never came back, with the latest of it."""
+    """A client whose mail never came back after being deferred, with the latest such mail."""
 
     origin: str
     mails: int

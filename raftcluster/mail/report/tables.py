@@ -1,4 +1,4 @@
-"""The report in words and tables, the same for the terminal and the page."""
+"""The report as sentences and tables, shared by the terminal and HTML output."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class ReportTable(NamedTuple):
 
 
 class WordedReport(NamedTuple):
-    """The texts of a report."""
+    """A report in presentable form: its period, summary sentences, warnings and tables."""
 
     period: str
     summary: list[str]
@@ -57,7 +57,7 @@ class WordedReport(NamedTuple):
 
 
 def report_tables(report: GreylistReport) -> WordedReport:
-    """Put the result of `greylist_report` into sentences and tables. Tables that would be empty are left out."""
+    """Turn the result of `greylist_report` into sentences and tables. Empty tables are omitted."""
     mails = report["total"]["mails"]
     nodes = {each["node"]: each for each in report["nodes"]}
     tables = [
@@ -92,7 +92,7 @@ def report_tables(report: GreylistReport) -> WordedReport:
 
 
 def duration(seconds: int | None) -> str:
-    """Return a duration in its two largest units."""
+    """Format a duration in its two largest units."""
     if seconds is None:
         return "-"
     for large, name, small, part in ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s")):
@@ -103,7 +103,7 @@ def duration(seconds: int | None) -> str:
 
 
 def share(part: int, whole: int) -> str:
-    """Return a share in per cent."""
+    """Format `part` as a percentage of `whole`."""
     return f"{100 * part / max(1, whole):.1f} %"
 
 
@@ -169,7 +169,7 @@ def _envelope(mail: FirstAttempt) -> tuple[str, str, str]:
 
 
 def _shown(text: str) -> str:
-    """Remove control and direction codes from a sender's text. A long one loses its middle, and keeps its domain."""
+    """Escape control and direction codes in a sender's text. Shorten a long one in the middle, to keep its domain."""
     if len(text) > CELL_CHARACTERS:
         text = f"{text[: CELL_CHARACTERS // 2]}...{text[-CELL_CHARACTERS // 2 :]}"
     return "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in text)
