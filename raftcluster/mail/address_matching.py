@@ -1,12 +1,12 @@
-"""Says by which texts a search finds an address. The help desk, the mail log and the quarantine all go by this.
+"""The strings by which a search finds an address. Shared by the help desk, the mail log and the quarantine.
 
-A person knows the sender as `ann@bücher.example`. On its way, that address may have got an extension, a BATV tag of its
-own server, and the SRS wrappers of forwarders:
+A person knows the sender as `ann@bücher.example`. In transit, that address may have gained an extension, a BATV tag
+from its own server, and SRS wrappers from forwarders:
 
     SRS0=hQ2x=T7=xn--bcher-kva.example=prvs=1234abcdef=ann+shop@forwarder.example
 
-`forms_of` takes these layers off one by one, and a search finds the mail by any of the results. What discards or
-releases mail by an address does not use them, but compares the envelope as it is.
+`forms_of` strips these layers one by one, and a search finds the mail by any of the results. Operations that discard or
+release mail by address do not use these forms, but compare the envelope as it is.
 """
 
 from __future__ import annotations
@@ -21,30 +21,30 @@ from raftcluster.mail.greylist.envelope.idn import spellings_of
 _WRAPPERS: Final = [
     re.compile(pattern, re.IGNORECASE)
     for pattern in (
-        # A forwarder writes SRS0=hash=day=domain=user@forwarder, and a second one makes that SRS1.
+        # A forwarder writes SRS0=hash=day=domain=user@forwarder, and a second one turns that into SRS1.
         r"(?:srs0|srs1[=+-][^=]+=[^=]+=)[=+-][^=]+=[^=]+=(?P<domain>[^=]+)=(?P<user>.+)@[^@]*",
-        # A record of the greylist has those two without their hashes and days.
+        # A greylist record stores those two forms without their hashes and days.
         r"srs:(?P<domain>[^=]+)=(?P<user>.+)@[^@]*",
         r"srs:[^=]+=(?P<domain>[^=]+)=(?P<user>.+)@[^@]*",
-        # With BATV, the sender's own server puts a tag before the user, or behind it.
+        # With BATV, the sender's own server puts a tag before or after the user.
         r"(?:(?:ms)?prvs1?=[^=@]+=|btv1==[^=@]+==)(?P<user>.+)@(?P<domain>[^@]*)",
         r"prvs=(?P<user>[^=@]+)=[0-9]{4}[0-9a-f]{6}@(?P<domain>[^@]*)",
     )
 ]
 _MOST_LAYERS: Final = 4
-"""This many wrappers are taken off an address, so that a sender cannot make a search slow."""
+"""Maximum number of wrappers stripped from an address, so that a sender cannot slow down a search."""
 _EXTENSION: Final = re.compile(r"^([^+@]+)\+[^@]*(?=@|$)")
 _LINK: Final = re.compile(r"\[?mailto:([^\s?\]]+)\S*", re.IGNORECASE)
 _AROUND_WORD: Final = ',;"<>()„“”«»、'
 _INVISIBLE: Final = re.compile("[\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u2069\ufe0f\ufeff]")
-"""A reader does not see these characters, and so does not type them into a search."""
+"""Invisible characters, which a user would not type into a search."""
 _ACCENTS: Final = re.compile("(?<=[a-z])[\u0300-\u036f]+")
 _STROKES: Final = str.maketrans("øłđ", "old")
-"""Unicode does not take these letters apart into a plain one and its accent."""
+"""Replacements for letters that Unicode does not decompose into a base letter and an accent."""
 
 
 def forms_of(address: str) -> list[str]:
-    """Return the texts by which an address is found. The first one is the address as it is."""
+    """Return the strings by which a search finds an address, starting with the address itself."""
     layers = [[address]]
     while len(layers) <= _MOST_LAYERS and (inner := [each for outer in layers[-1] for each in _unwrapped(outer)]):
         layers.append(inner)
@@ -63,14 +63,14 @@ def original_of(address: str) -> str:
 
 
 def _unwrapped(address: str) -> list[str]:
-    """Return what is inside the outermost wrapper of an address. Some wrappers can be read in two ways."""
+    """Return the address inside the outermost wrapper, as a list, because some wrappers can be read in two ways."""
     if "=" not in address:
         return []
     return [f"{found['user']}@{found['domain']}" for wrapper in _WRAPPERS if (found := wrapper.fullmatch(address))]
 
 
 def without_link(text: str) -> str:
-    """Return the address in a pasted link such as `mailto:ann@example.org?subject=Hi`, and any other text as it is."""
+    """Return the address in a pasted link such as `mailto:ann@example.org?subject=Hi`, or other text unchanged."""
     link = _LINK.fullmatch(text.strip())
     address = unquote(link[1]) if link else ""
     return address if "@" in address else text
@@ -83,14 +83,14 @@ def words_of(text: str) -> list[str]:
 
 
 def fold(text: str) -> str:
-    """Return the text as it is compared: without case and invisible characters, and with one space between words."""
+    """Normalize text for comparison: fold its case, drop invisible characters, and collapse whitespace."""
     if not text.isascii():
         text = unicodedata.normalize("NFKC", _INVISIBLE.sub("", text)).encode("utf-8", "backslashreplace").decode()
     return " ".join(text.casefold().split())
 
 
 def fold_name(text: str) -> str:
-    """Do as `fold` does, and also take the accents off Latin letters, so that `Jorg Muller` finds `Jörg Müller`."""
+    """Like `fold`, but also strip accents from Latin letters, so that `Jorg Muller` finds `Jörg Müller`."""
     folded = fold(text)
     if folded.isascii():
         return folded

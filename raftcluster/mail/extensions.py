@@ -1,4 +1,4 @@
-"""The mail extensions of one node, each handed those others that it uses."""
+"""Creates the mail extensions of one node, and wires up their dependencies on each other."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftcluster.mail.report.extension import ReportExtension
 
 
 class MailExtensions:
-    """Iterating over it yields the extensions in the order in which they are opened."""
+    """The mail extensions of one node. Iteration yields them in the order in which they are opened."""
 
     def __init__(
         self,
@@ -26,7 +26,7 @@ class MailExtensions:
         holding: HoldingSettings | None = None,
         files: str | os.PathLike[str] | None = None,
     ) -> None:
-        """The arguments are settings of `Node.open`. Work on a stopped node's directory needs none of them."""
+        """Create the extensions from the settings of `Node.open`. Work on a stopped node's directory needs none."""
         self.maillog = MailLogExtension()
         self.greylist = GreylistExtension(nameservers, lambda: self.maillog.maillog)
         self.policy = PolicyExtension(self.greylist)

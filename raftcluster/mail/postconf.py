@@ -1,4 +1,4 @@
-"""Reads the configuration of this host's Postfix, by its own program `postconf`. Nothing here changes it."""
+"""Read-only access to the configuration of this host's Postfix, through its `postconf` program."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from typing import Final, Literal
 from raftcluster.errors import Refusal
 
 SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
-"""Searched after $PATH, which lacks these for most users."""
+"""Directories to search after $PATH, which does not include them for most users."""
 POSTCONF_SECONDS: Final = 10.0
-"""One run of `postconf` may take this long."""
+"""Timeout for one run of `postconf`."""
 
 MAPPINGS: Final = (
     "virtual_alias_maps",
@@ -35,25 +35,25 @@ MAPPINGS: Final = (
 
 _REFERENCE: Final = re.compile(r"\$(?:(\w+)|\{\s*(\w+)\s*\}|\((\w+)\))")
 _CONDITION: Final = re.compile(r"\$(?:\$|[{(]\s*(?:\{|\w+\s*[?:]))")
-"""This matches what only `postconf` can expand."""
+"""Matches expressions that only `postconf` can expand."""
 _PATTERN: Final = re.compile(r"(?:!*([^\w\s!])(?:\\.|(?!\1)[^\\])*\1[a-zA-Z]*)+")
 _KEY: Final = re.compile(r'(?:[^\s"\\]+|\\.?|"(?:[^"\\]|\\.)*"?)*', re.ASCII)
-"""A key ends at the first white space that is neither quoted nor escaped."""
+"""Matches a table key, which ends at the first whitespace that is neither quoted nor escaped."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A setting of Postfix that defeats greylisting, the shared tables or the quarantine."""
+    """A Postfix setting that defeats greylisting, the shared tables or the quarantine."""
 
     level: Literal["error", "warning"]
-    """An error loses or stalls mail, and is an alarm of the node. With a warning, mail flows, but not as intended."""
+    """`error` if mail is lost or stalled, which raises an alarm. `warning` if mail flows, but not as intended."""
     feature: Literal["greylisting", "tables", "quarantine"]
     setting: str
-    """A parameter of main.cf, a service as `smtp/inet`, or a service's own parameter as `smtp/inet/content_filter`."""
+    """A main.cf parameter, a service such as `smtp/inet`, or its override such as `smtp/inet/content_filter`."""
     problem: str
     """What happens because of the setting, as a sentence."""
     remedy: str
-    """What to do about it, as a sentence."""
+    """How to fix the problem, as a sentence."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,31 +67,31 @@ class MasterService:
     arguments: str
     is_chrooted: bool
     overrides: Mapping[str, str]
-    """The parameters that it sets with `-o`, with each `$name` expanded."""
+    """The parameters that the service sets with `-o`, with each `$name` expanded."""
 
     @property
     def key(self) -> str:
-        """The name by which `postconf` knows it, such as `smtp/inet`."""
+        """The service's name in `postconf`, such as `smtp/inet`."""
         return f"{self.name}/{self.type}"
 
 
 class Configuration:
-    """main.cf and master.cf of one instance of Postfix. `read_configuration` makes it."""
+    """The main.cf and master.cf of one Postfix instance. Created by `read_configuration`."""
 
     def __init__(self, directory: str | os.PathLike[str] | None) -> None:
         self._directory = directory
         self._expansions: dict[tuple[str, ...], str] = {}
         listing = _run_postconf(("-x",), directory)
         self.unused: list[str] = re.findall(r"unused parameter: ([^=\s]+)=", listing.stderr)
-        """The names that main.cf or master.cf sets, and that mean nothing to Postfix."""
+        """Parameters that main.cf or master.cf sets, but that Postfix does not use."""
         self.undefined: list[str] = re.findall(r"undefined parameter: (\S+)", listing.stderr)
-        """The names that they refer to, and that nothing sets."""
+        """Parameters that main.cf or master.cf refers to, but that are not defined."""
         self.parameters: Mapping[str, str] = to_parameters(listing.stdout)
-        """All parameters of main.cf, also those that have their default, with each `$name` expanded."""
+        """All parameters of main.cf, including those left at their default, with each `$name` expanded."""
         overrides = to_parameters(postconf("-xP", directory=directory))
         entries = (self._to_service(line, overrides) for line in postconf("-M", directory=directory).splitlines())
         self.services: Mapping[str, MasterService] = {each.key: each for each in entries if each is not None}
-        """The entries of master.cf by their keys. Of two with the same key the last counts, as in Postfix."""
+        """The entries of master.cf by key. If a key is duplicated, the last entry wins, as in Postfix."""
 
     @property
     def directory(self) -> Path:
@@ -100,14 +100,14 @@ class Configuration:
 
     @property
     def version(self) -> tuple[int, ...]:
-        """The first two numbers of Postfix's version."""
+        """Postfix's major and minor version numbers."""
         return tuple(int(each) for each in re.findall(r"[0-9]+", self.value("mail_version"))[:2])
 
     def value(self, name: str, service: MasterService | None = None) -> str:
-        """Return a parameter's expanded value, as `service` sees it if one is given. An unknown one is empty.
+        """Return a parameter's expanded value, as seen by `service` if one is given. An unknown parameter is empty.
 
-        It has single spaces for all white space, and `$` for `$$`. So a table in it must never be written back: take
-        that from `as_written` or `items_to_copy`.
+        Whitespace is collapsed to single spaces, and `$$` becomes `$`. A table in the result must therefore never be
+        written back; use `as_written` or `items_to_copy` for that.
         """
         if service is not None and name in service.overrides:
             return service.overrides[name]
@@ -120,22 +120,22 @@ class Configuration:
         return self.value(name, service).lower() == "yes"
 
     def classes(self, service: MasterService | None = None) -> list[str]:
-        """Return the names of the site's own lists of restrictions."""
+        """Return the names of the site's restriction classes."""
         return split_list(self.value("smtpd_restriction_classes", service))
 
     @cached_property
     def table_types(self) -> list[str]:
-        """The types of tables that this Postfix can open."""
+        """The table types that this Postfix can open."""
         return postconf("-m", directory=self._directory).split()
 
     def opened_type(self, kind: str) -> str:
-        """Return the type that Postfix opens for a table of this type. Since 3.11 it can redirect Berkeley DB's."""
+        """Return the type that Postfix really opens for a table type. Since 3.11 it can redirect Berkeley DB types."""
         successor = {"hash": "default_database_type", "btree": "default_cache_db_type"}.get(kind)
         is_redirecting = self.value("non_bdb_migration_level").startswith("enable-")
         return self.value(successor) if successor and is_redirecting else kind
 
     def expand(self, text: str, service: MasterService | None = None) -> str:
-        """Return a text with each `$name` and each condition replaced, as `service` would do it."""
+        """Return `text` with each `$name` and each conditional expanded, as `service` would expand them."""
         text = _with_single_spaces(text)  # Results are compared with those of `postconf`.
         if not _CONDITION.search(text):
             return _REFERENCE.sub(lambda found: self.value(referenced_name(found[0]), service), text)
@@ -147,7 +147,7 @@ class Configuration:
         return self._expansions[arguments]
 
     def sources(self, name: str, service: MasterService | None = None) -> set[str]:
-        """Return the settings of whose texts the service's parameter is made: its own, and those of its `$name`s."""
+        """Return the settings that a service's parameter is built from: its own, and those of all its `$name`s."""
         found: set[str] = set()
         waiting = [name]
         while waiting:
@@ -158,11 +158,11 @@ class Configuration:
         return found
 
     def has(self, setting: str) -> bool:
-        """Return True if this is one of `settings`."""
+        """Return True if `setting` is one of the names that `settings` yields."""
         return setting in self._written
 
     def setting(self, name: str, service: MasterService | None = None) -> str:
-        """Return where `service` gets a parameter from: `smtp/inet/NAME` if it overrides it, and else the name."""
+        """Return where `service` gets a parameter from: `smtp/inet/NAME` if it overrides it, or else just the name."""
         return f"{service.key}/{name}" if service is not None and name in service.overrides else name
 
     def settings(self) -> Iterator[tuple[str, str]]:
@@ -173,14 +173,14 @@ class Configuration:
                 yield f"{service.key}/{name}", value
 
     def as_written(self, setting: str) -> str:
-        """Return the value of one of `settings` with its `$name`s and its white space left in.
+        """Return the raw value of one of `settings`, with its `$name`s unexpanded and its whitespace intact.
 
         The first call runs `postconf` again.
         """
         return self._written.get(setting, "")
 
     def items_to_copy(self, name: str, service: MasterService | None = None) -> list[str]:
-        """Return the items of a list, each in a form that means the same in another setting.
+        """Return the items of a list parameter, each in a form that keeps its meaning when copied to another setting.
 
         Raises `Refusal` if an item has no such form.
         """
@@ -202,11 +202,11 @@ class Configuration:
     @cached_property
     def _written(self) -> dict[str, str]:
         written = to_parameters(postconf(directory=self._directory) + postconf("-P", directory=self._directory))
-        # `postconf` prints all white space as single spaces, which changes the meaning of a pattern.
+        # `postconf` collapses all whitespace to single spaces, which changes the meaning of a pattern.
         for setting, text in _settings_in_files(self.directory):
             if written.get(setting) == _with_single_spaces(text):
                 written[setting] = _without_carriage_returns(text)
-        # Such a text is a default of Postfix and not the administrator's, who would hardly recognize it.
+        # These values are Postfix's own defaults, which the administrator would hardly recognize unexpanded.
         defaults = [name for name in self.parameters if written.get(name, "").startswith("${{$compatibility_level}")]
         return written | {name: self.parameters[name] for name in defaults}
 
@@ -225,7 +225,7 @@ def read_configuration(directory: str | os.PathLike[str] | None = None) -> Confi
     """Read Postfix's configuration, which takes three runs of `postconf`.
 
     Args:
-        directory: The directory of main.cf. By default it is Postfix's own, or that in the variable MAIL_CONFIG.
+        directory: The directory of main.cf. The default is Postfix's own, or the one in the variable MAIL_CONFIG.
 
     Returns:
         The configuration, or None if no directory is given and Postfix is not installed or has no main.cf.
@@ -244,7 +244,7 @@ def read_configuration(directory: str | os.PathLike[str] | None = None) -> Confi
 
 
 def _settings_in_files(directory: Path) -> Iterator[tuple[str, str]]:
-    """Yield the parameters of main.cf and those overrides of master.cf that stand in braces, with their exact texts."""
+    """Yield the parameters of main.cf, and the master.cf overrides written in braces, with their exact values."""
     try:
         main = os.fsdecode((directory / "main.cf").read_bytes())
         master = os.fsdecode((directory / "master.cf").read_bytes())
@@ -266,7 +266,7 @@ def _split_assignment(assignment: str) -> tuple[str, str]:
 
 
 def _without_carriage_returns(text: str) -> str:
-    """Return a value without the CRs of its continued lines. One within a pattern is part of the pattern, and stays."""
+    """Strip the CRs of continued lines from a value. A CR inside a pattern is part of the pattern, and is kept."""
     tables = [range(start, end) for start, end in item_spans(text) if re.search("(pcre|regexp):{", text[start:end])]
 
     def replacement(found: re.Match[str]) -> str:
@@ -282,7 +282,7 @@ def _with_single_spaces(text: str) -> str:
 
 
 def logical_lines(text: str) -> list[str]:
-    """Return the lines of a file as Postfix reads them: without comments, and each with the indented ones after it."""
+    """Return a file's lines as Postfix reads them: without comments, and with indented continuation lines joined."""
     lines = [line for line in text.split("\n") if line.lstrip(string.whitespace)[:1] not in ("", "#")]
     if not lines:
         return []
@@ -290,7 +290,7 @@ def logical_lines(text: str) -> list[str]:
 
 
 def is_missing(path: str | Path) -> bool:
-    """Tell whether a file surely does not exist. One that this user may not look for can be there for Postfix."""
+    """Return True if a file definitely does not exist. One that this user cannot access may exist for Postfix."""
     try:
         os.stat(path)
     except OSError as error:
@@ -299,7 +299,7 @@ def is_missing(path: str | Path) -> bool:
 
 
 def change_times(directory: Path) -> list[int] | None:
-    """Return when main.cf and master.cf last got another content, owner or mode, or None if one is missing."""
+    """Return the ctimes of main.cf and master.cf, which track content, owner and mode, or None if one is missing."""
     try:
         return [os.stat(directory / name).st_ctime_ns for name in ("main.cf", "master.cf")]
     except OSError:
@@ -307,12 +307,12 @@ def change_times(directory: Path) -> list[int] | None:
 
 
 def postconf(*arguments: str, directory: str | os.PathLike[str] | None = None) -> str:
-    """Return what `postconf` prints. Raises `Refusal` if it is not installed, fails or does not end."""
+    """Run `postconf` and return its output. Raises `Refusal` if it is not installed, fails or times out."""
     return _run_postconf(arguments, directory).stdout
 
 
 def look_up(key: str, table: str, directory: Path) -> str | None:
-    """Return what `postmap` finds for a key, which is empty if it finds nothing. Return None if it cannot be run."""
+    """Look up a key with `postmap`. Return an empty string if it finds nothing, and None if it cannot be run."""
     command = [find("postmap") or "postmap", "-c", str(directory), "-q", key, table]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=POSTCONF_SECONDS, check=False)
@@ -353,12 +353,12 @@ def find(program: str) -> str | None:
 
 
 def split_list(value: str) -> list[str]:
-    """Split a value at commas and spaces, as Postfix does. What stands in braces stays in one item."""
+    """Split a value at commas and whitespace, as Postfix does. Text in braces is not split."""
     return [value[start:end] for start, end in item_spans(value)]
 
 
 def item_spans(value: str) -> list[tuple[int, int]]:
-    """Return where each item of `split_list` begins and ends."""
+    """Return the start and end offsets of each item of `split_list`."""
     spans = []
     start = depth = 0
     for sign in re.finditer(r"[{}, \t\r\n]", value):
@@ -379,12 +379,12 @@ def split_entry(kind: str, line: str) -> tuple[str, str]:
     if kind in ("cidr", "pcre", "regexp"):
         line = re.sub(r"^!\s+", "!", line)  # Postfix allows space between a negation and its pattern.
     key = (kind in ("pcre", "regexp") and _PATTERN.match(line)) or _KEY.match(line)
-    assert key is not None  # The last pattern also matches the empty text.
+    assert key is not None  # The last pattern also matches the empty string.
     return key[0], line[key.end() :].strip()
 
 
 def referenced_name(item: str) -> str:
-    """Return the name if the whole item is `$name` or `${name}`, and else an empty text."""
+    """Return the name if the whole item is `$name` or `${name}`, and an empty string otherwise."""
     found = _REFERENCE.fullmatch(item)
     return "".join(found.groups("")) if found else ""
 

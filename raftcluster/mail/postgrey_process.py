@@ -13,7 +13,7 @@ _FIRST_USER: Final = 1000
 _SHORT: Final = {"i": "inet", "u": "unix", "d": "daemonize", "v": "verbose", "q": "quiet"}
 
 Options = dict[str, list[str]]
-"""Maps each option's name to its values in order. The value of a switch is an empty text."""
+"""Maps each option's name to its values, in order. The value of a flag is an empty string."""
 
 
 def running_postgreys() -> Iterator[tuple[str, Options]]:
@@ -31,7 +31,7 @@ def running_postgreys() -> Iterator[tuple[str, Options]]:
 
 
 def parse_options(line: str) -> Options:
-    """Return the options in a line without quoting, as a process shows it: a value ends at the next option."""
+    """Parse an unquoted command line, as a process listing shows it. Each value extends to the next option."""
     options: Options = {}
     _, *parts = re.split(r"(?:^|\s)--?([a-z][a-z0-9-]*)(?:=|(?=\s|$))", line)
     for name, text in zip(parts[::2], parts[1::2], strict=True):

@@ -1,4 +1,4 @@
-"""The words that Postfix knows in a list of restrictions and in an access table, after postconf(5) and access(5)."""
+"""The keywords that Postfix accepts in restriction lists and access tables, per postconf(5) and access(5)."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 NEWEST_POSTFIX: Final = (3, 11)
-"""A later version may know further words."""
+"""The newest Postfix version that this module covers. Later versions may accept more keywords."""
 REMOVED_IN_3_9: Final = {
     "check_relay_domains": "reject_unauth_destination",
     "permit_naked_ip_address": "permit_mynetworks",
     "reject_maps_rbl": "reject_rbl_client",
 }
-"""Postfix 3.9 and later defer the mail that reaches one of these restrictions. Each is mapped to its successor."""
+"""Removed restrictions, mapped to their successors. Postfix 3.9 and later defer mail that reaches one of them."""
 
 WITH_TABLE: Final = re.compile(
     r"check_(?:(?:client|reverse_client_hostname|helo|sender|recipient)(?:_a|_mx|_ns)?|ccert|sasl|etrn)_access"
@@ -41,15 +41,15 @@ _ACTION: Final = re.compile(
     | [0-9]+""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
-"""Any text may follow an action after white space. Postfix reads every other result as a list of restrictions."""
+"""Matches an action, with any text after whitespace. Postfix reads every other result as a list of restrictions."""
 FINAL_RESTRICTIONS: Final = ("permit", "reject", "defer")
-"""Postfix does not look at the rest of a list behind one of these."""
+"""Restrictions after which Postfix ignores the rest of the list."""
 MAYBE_FINAL: Final = re.compile(r"permit_\w+|(?:reject|defer)_unauth_destination", re.IGNORECASE)
-"""Such a restriction may decide about all mail that reaches it, depending on the table's key and place."""
+"""Matches restrictions that may decide all mail that reaches them, depending on the table's key and position."""
 
 
 def is_restriction(word: str) -> bool:
-    """Return True for the name of one of Postfix's own restrictions, in any case."""
+    """Return True if `word` is one of Postfix's built-in restrictions, ignoring case."""
     return bool(WITH_ARGUMENT.fullmatch(word.lower()) or _WITHOUT_ARGUMENT.fullmatch(word.lower()))
 
 
@@ -59,9 +59,9 @@ def is_action(text: str, classes: Collection[str]) -> bool:
 
 
 def action_fault(text: str, classes: Collection[str], final_words: Collection[str]) -> str:
-    """Return why Postfix cannot use `text` as the result of an access table, or an empty text if it can.
+    """Return why Postfix cannot use `text` as the result of an access table, or an empty string if it can.
 
-    `classes` are the site's restriction classes, and `final_words` are taken to decide about every mail.
+    `classes` are the site's restriction classes. `final_words` are assumed to decide every mail, and so end the list.
     """
     text = text.strip()
     if _ACTION.fullmatch(text):
@@ -69,7 +69,7 @@ def action_fault(text: str, classes: Collection[str], final_words: Collection[st
     words = re.findall(r"[^\s,]+", text)
     if not words:
         return f"{text!r:.80} is not an action"
-    if "$" in words[0]:  # A table of regular expressions makes the action from what it has matched.
+    if "$" in words[0]:  # A regular-expression table builds the action from what it matched.
         return ""
     if fault := _list_fault(iter(words), classes, final_words):
         return fault

@@ -1,6 +1,6 @@
-"""The types of the dicts that the mail features' calls return to workers and clients.
+"""Types of the dicts that the mail features' calls return to workers and clients.
 
-Where the node returns a record, that record describes the fields, and a test keeps the two alike.
+Where the node itself returns a record class, that class documents the fields, and a test keeps the two in sync.
 """
 
 from typing import Literal, TypedDict
@@ -253,7 +253,7 @@ class SeenByDict(TypedDict):
 
 
 class ClientStandingDict(TypedDict):
-    """How far a client is from being allowed without a wait."""
+    """A client's progress toward being auto-allowed."""
 
     allowed: bool
     passes: int
@@ -270,7 +270,7 @@ class ExplanationDict(TypedDict):
     text: str
     seconds_left: int
     reply: str
-    """The text that a deferred client gets. It is empty if the mail passes, and missing at a node before 0.4."""
+    """The reply that a deferred client gets. Empty if the mail passes, and absent on nodes older than 0.4."""
     passes_at_ms: int
     key: str
     network: str
@@ -308,7 +308,7 @@ class GreylistStatsDict(TypedDict):
 
 
 class SettingsChangeDict(TypedDict):
-    """One change of the greylist's settings."""
+    """One change to the greylist's settings."""
 
     revision: int
     changes: dict[str, Value]
@@ -350,7 +350,7 @@ class ListPageDict(TypedDict):
 
 
 class TestedEntryDict(ListEntryDict):
-    """An entry of the lists, with what it says about one mail."""
+    """A list entry, with the result of matching it against one mail."""
 
     matches: bool
     decides: bool

@@ -1,4 +1,4 @@
-"""Texts of mail, which any sender chooses, in a form that is safe to log and to show."""
+"""Sanitizing of sender-controlled strings, so that they are safe to log and display."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import re
 from typing import Final
 
 MAILLOG_TEXT: Final = 1_000
-"""A value that is logged or shown is cut to this many characters."""
+"""Number of characters to which a logged or displayed value is truncated."""
 
 _UNSEEN: Final = re.compile("[\u00ad\u061c\u200b\u200e\u200f\u2060-\u2064\ufeff]")
-"""Ordinary mail has these hints for line breaks and direction, of which a mail client shows nothing."""
+"""Invisible hints for line breaks and direction, which occur in ordinary mail and which mail clients do not show."""
 _HARMFUL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u206f\ud800-\udfff\ufff9-\ufffb]")
-"""These characters control a terminal, end a line, or reorder the text after them."""
+"""Characters that control a terminal, end a line, or reorder the text after them."""
 
 
 def cut(value: object) -> str:
-    """Return the value as text of at most `MAILLOG_TEXT` characters."""
+    """Convert a value to a string of at most `MAILLOG_TEXT` characters."""
     if type(value) is str and len(value) <= MAILLOG_TEXT:
         return value
     if not value:
@@ -31,10 +31,10 @@ def printable(given: str | bytes) -> str:
 
 
 def readable(text: str) -> str:
-    """Return a subject or a name as a mail client shows it, but with escapes for characters that could do harm.
+    """Return a subject or a name as a mail client shows it, but with harmful characters escaped.
 
-    Unlike `printable`, this keeps all kinds of spaces, the joiners of scripts and emoji, and emoji that are newer than
-    this Python.
+    Unlike `printable`, this keeps all kinds of spaces, the joiners used in scripts and emoji, and emoji that are newer
+    than this Python version.
     """
     seen = _UNSEEN.sub("", text).replace("\t", " ")
     return _HARMFUL.sub(lambda found: ascii(found[0])[1:-1], seen)

@@ -1,11 +1,11 @@
-"""The trail of a state machine: acts numbered from 1, of which the newest `limits.HISTORY_REVISIONS` are kept.
+"""A state machine's audit trail: entries ("acts") numbered from 1. The newest `limits.HISTORY_REVISIONS` are kept.
 
     acts      number (8) -> the act's fields
     state     "acts" -> the newest act's number
 
-A machine with a trail declares both tables.
+A machine with a trail must declare both tables.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NEWEST: Final = b"acts"
 
 
 def record(tables: Tables, fields: Sequence[Value]) -> None:
-    """Append an act."""
+    """Append an entry to the trail, and drop the oldest if the trail is full."""
     number = read_newest(tables) + 1
     put_number(tables, NEWEST, number)
     tables.put(ACTS, NUMBER.pack(number), codec.pack(list(fields)))
@@ -33,18 +33,18 @@ def record(tables: Tables, fields: Sequence[Value]) -> None:
 
 
 def read_newest(tables: ReadTables) -> int:
-    """Return the newest act's number, or 0 before the first."""
+    """Return the number of the newest entry, or 0 if there is none yet."""
     return read_number(tables, NEWEST)
 
 
 def read(tables: ReadTables, after: int, limit: int) -> list[list[Any]]:
-    """Return up to `limit` acts after the number `after`, in order: each as its number and fields."""
+    """Return up to `limit` entries after number `after`, in order, each as [number, *fields]."""
     return [decode(*row) for row in tables.scan(ACTS, NUMBER.pack(after + 1), limit=limit)]
 
 
 def decode(key: bytes, value: bytes) -> list[Any]:
-    """Return a row of `acts` as number and fields.
+    """Decode a row of `acts` to [number, *fields].
 
-    Raises `ValueError`, `TypeError` or `struct.error` for any other row.
+    Raises `ValueError`, `TypeError` or `struct.error` for a malformed row.
     """
     return [NUMBER.unpack(key)[0], *codec.unpack(value)]
