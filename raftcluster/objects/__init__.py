@@ -1,4 +1,4 @@
-"""Replicated objects are classes whose tables are the same on every node, and whose commands change them everywhere.
+"""Replicated objects: classes whose tables are the same on every node, and whose commands change them everywhere.
 
     class Visits(Replicated, name="visits"):
         pages = Table(int)
@@ -11,24 +11,25 @@
     node = Node.open(directory, machines=[Visits()])
     Visits(node).count("/")
 
-The package is a layer on `StateMachine`. To read it, follow one call:
+The package is built on `StateMachine`. To find your way around, follow one call:
 
-1. `replicated`, `methods` and `table` have what a program declares: the class, its commands and reads, and its tables.
-2. `handle` encodes a call with `encoding`. It proposes a command to the cluster, and sends a read to the node's `api`.
-3. `definition` executes the call in the node. A command must first be enabled in the `catalog`. On its way to the
-   log it passes the `screening`, where `fit` checks that another version of the class would not change its arguments.
-   The `switch_guard` keeps that true if the next version takes over meanwhile.
-4. The method uses its tables through a `context`. `table_type`, `key_type` and `keys` convert keys and values, and
+1. `replicated`, `methods` and `table` define what an application declares: the class, its commands and reads, and its
+   tables.
+2. `handle` encodes a call with `encoding`. It proposes commands to the cluster, and sends reads to the node's `api`.
+3. `definition` executes the call in the node. A command must first be enabled in the `catalog`. On its way to the log
+   it passes through `screening`, where `fit` checks that another version of the class would not alter its arguments.
+   `switch_guard` preserves that guarantee if the next version takes over in the meantime.
+4. The method accesses its tables through a `context`. `table_type`, `key_type` and `keys` convert keys and values, and
    `rows` stores them.
 
-A `batch` has many calls of one command. The `batch_sender` sends them in parts, each as one `batch_command`, and the
-node's `batch_gate` enables their feature.
+A `batch` holds many calls of one command. `batch_sender` sends them in parts, each as one `batch_command`, and the
+node's `batch_gate` enables the cluster feature that batches require.
 
-`succession` refuses a next version of a class that would lose data, with `type_changes` and `defaults`.
-`upkeep` is a node's background work. `watch` has the iterators over changes, which read from a `change_cursor`, and
-`twins` has the spelling for asyncio. The ready-made objects are in `containers`, `queue` and `rate_limit`, and
-`naming` makes several objects of one class. `text_enums` keeps commands with a `StrEnum` equal to release 0.2 during
-an upgrade.
+`succession` rejects a new version of a class that would lose data, using `type_changes` and `defaults`. `upkeep` does a
+node's background work. `watch` provides the iterators over changes, which read from a `change_cursor`, and `twins`
+provides the asyncio method names. The ready-made objects are in `containers`, `queue` and `rate_limit`, and `naming`
+creates several objects from one class. During an upgrade, `text_enums` makes commands that use a `StrEnum` behave as
+they do in release 0.2.
 """
 
 from raftcluster.internal.waiting.cursors import FellBehind

@@ -1,15 +1,15 @@
 """The command that carries many calls of one method, and its execution in a node.
 
     command    ["METHOD.batch", [group, ...], padding]
-    group      [number of calls, {parameter: [argument, ...]}]    neighbouring calls that name the same parameters
+    group      [number of calls, {parameter: [argument, ...]}]    consecutive calls that name the same parameters
     result     [[result of each call], {position: [code, message, subject, remedy]}]
 
-The calls run in their order. One that is rejected is undone, and has None as its result and its texts in the dict.
+The calls run in order. A rejected call is undone. Its result is None, and its error strings go into the dict.
 
-The command may end before its last call, and its result then has fewer items. It ends before a call whose outcome would
-make the result too large to be kept, whose arguments do not fit, or that fails with another error than `Rejected`. That
-call has changed nothing. The caller sends the rest again, and sends a call that cannot even be the first one as a usual
-command. So each unusual call gets exactly the outcome that it would get without a batch.
+The command may stop early, in which case its result has fewer items. It stops before a call whose outcome would make
+the result too large to store, whose arguments do not fit, or that fails with an error other than `Rejected`. That call
+changes nothing. The caller resends the remaining calls, and if even the first of them cannot run in a batch, sends that
+one as an ordinary command. Every unusual call therefore gets exactly the outcome it would get without a batch.
 
 Release 0.2 rejects this command as malformed. So does `consensus.applier`, until `FEATURE` is enabled.
 
@@ -35,26 +35,26 @@ from raftcluster.objects.methods import Signature
 FEATURE: Final = CORE_FEATURES.feature_of["engine rule batch"]
 
 COMMAND_CALLS: Final = 1_024
-"""One command runs at most this many calls, because all other calls wait meanwhile. All nodes must agree on it."""
+"""Maximum number of calls per command, since it blocks all other calls. Must be the same on all nodes."""
 COMMAND_BYTES: Final = limits.OPERATION_BYTES // 2
-"""The arguments in a command of several calls may together be this large."""
+"""Maximum total size of the arguments in a command with several calls."""
 CALL_BYTES: Final = 32
-"""A command is padded to this many bytes for each call. So the size of a log entry bounds the number of its calls."""
+"""Minimum bytes per call, ensured by padding, so that the size of a log entry bounds its number of calls."""
 OUTCOME_BYTES: Final = limits.RESULT_BYTES - 32
-"""The outcomes in a result may together be this large. The rest is for their lists. All nodes must agree on it."""
+"""Maximum total size of the outcomes in a result, leaving room for their lists. Must be the same on all nodes."""
 
 _SUFFIX: Final = ".batch"
-"""This follows the method's name, so that the request id of a batch does not answer for a single call."""
+"""Appended to the method name, so that a batch's request id never matches a single call."""
 _NUMBER_BYTES: Final = 9
 _NUMBERS: Final = frozenset({type(None), bool, int, float})
-"""A packed value of these types has at most `_NUMBER_BYTES`, so it need not be packed to be counted."""
+"""Types that pack to at most `_NUMBER_BYTES`, so their size can be counted without packing."""
 
 Arguments = dict[str, Value]
-"""The encoded arguments of one call, by the names of their parameters."""
+"""The encoded arguments of one call, by parameter name."""
 
 
 def is_batch(command: Value) -> bool:
-    """Return whether `command` has the outer form of this module's command."""
+    """Return whether `command` has the outer shape of a batch command."""
     if type(command) is not list or len(command) != 3:
         return False
     name, groups, _ = command
@@ -68,7 +68,7 @@ def method_of(command: Value) -> str:
 
 
 def batch_command(method: str, calls: Sequence[Arguments]) -> Value:
-    """Return the command for the first of these calls: as many as fit it, and at least one."""
+    """Return a batch command for as many of the leading `calls` as fit, but at least one."""
     while True:
         groups = _to_groups(calls)
         size = len(pack(groups))
@@ -86,7 +86,7 @@ def _to_groups(calls: Sequence[Arguments]) -> list[Value]:
 
 
 def calls_in(command: Value) -> Iterator[Arguments]:
-    """Yield the arguments of each call. They share their values with `command`, and end before a malformed group."""
+    """Yield the arguments of each call, stopping at a malformed group. Values are shared with `command`."""
     _, groups, _ = command
     for count, columns in _well_formed(groups):
         for position in range(count):
@@ -100,18 +100,18 @@ def has_arguments_for(command: Value, parameters: Set[str]) -> bool:
 
 
 def keep_first(command: Value, calls: int) -> None:
-    """Remove all but this many calls from `command`."""
+    """Truncate `command` in place to its first `calls` calls."""
     kept = list(calls_in(command))[:calls]
     command[1] = _to_groups(kept)
 
 
 def add_defaults(command: Value, defaults: Arguments) -> None:
-    """Give each call in `command` those of these arguments that it lacks."""
+    """Fill in the arguments that each call in `command` lacks from `defaults`."""
     command[1] = _to_groups([{**defaults, **given} for given in calls_in(command)])
 
 
 def _well_formed(groups: list[Value]) -> Iterator[tuple[int, dict[str, list[Value]]]]:
-    """Yield the groups, and end before one that is malformed or that exceeds `COMMAND_CALLS`."""
+    """Yield the groups, stopping at the first one that is malformed or exceeds `COMMAND_CALLS`."""
     room = COMMAND_CALLS
     for group in groups:
         if type(group) is not list or len(group) != 2:
@@ -126,17 +126,17 @@ def _well_formed(groups: list[Value]) -> Iterator[tuple[int, dict[str, list[Valu
 
 
 def _decoded(encoding: Encoding, column: list[Value]) -> Iterable[Any]:
-    """Return the arguments for one parameter. Each is decoded only when its call is due, since that may raise."""
+    """Return the arguments for one parameter. Decoding may raise, so it is done lazily, call by call."""
     return column if encoding.scalars.issuperset(map(type, column)) else map(encoding.decode, column)
 
 
 class BatchExecution:
-    """Runs the calls of one command. Only the tick thread uses it."""
+    """Executor for the calls of one batch command. Used only on the tick thread."""
 
     def __init__(self, method: Signature, kind: type, attributes: dict[str, Any], tables: Any) -> None:
-        """Prepare to call `method` on instances of `kind` that have these `attributes`.
+        """Prepare to call `method` on instances of `kind` that have the given `attributes`.
 
-        `tables` are those of `apply`, which can undo their last writes: see `storage.overlay.TableWriter`.
+        `tables` are the ones passed to `apply`, which can undo their latest writes: see `storage.overlay.TableWriter`.
         """
         self._method = method
         self._kind = kind
@@ -144,8 +144,8 @@ class BatchExecution:
         self._tables = tables
         self._results: list[Value] = []
         self._rejections: dict[int, list[str]] = {}
+        # Upper bound on the size of the outcomes so far.
         self._bytes = 0
-        """The outcomes have at most this size so far."""
 
     def run(self, command: Value) -> Value:
         """Run as many of the calls as possible, and return the result of the command."""
@@ -163,7 +163,7 @@ class BatchExecution:
         return [self._results, self._rejections]
 
     def _run_group(self, count: int, columns: dict[str, list[Value]]) -> None:
-        """Run the calls of one group. If it raises or returns early, the call at which it has ended is undone."""
+        """Run the calls of one group. If this raises or returns early, the call it stopped at is undone."""
         function, encodings = self._method.taking(list(columns))
         decoded = list(map(_decoded, encodings, columns.values()))
         encode: Callable[[Any], Value] = self._method.encode_result
@@ -173,7 +173,7 @@ class BatchExecution:
         results = self._results
         calls = zip(*decoded, strict=False) if decoded else repeat((), count)
         for arguments in calls:
-            owner: Any = object.__new__(kind)  # As in a usual command, no call finds what another has left in `self`.
+            owner: Any = object.__new__(kind)  # As in a single command, no state in `self` survives a call.
             owner.__dict__.update(attributes)
             earlier_writes = count_writes()
             try:
@@ -192,7 +192,7 @@ class BatchExecution:
             results.append(result)
 
     def _keep_rejection(self, error: Rejected) -> bool:
-        """Make `error` the outcome of the next call. Returns False if the result has no room for it."""
+        """Record `error` as the outcome of the next call. Return False if it does not fit in the result."""
         texts = stored_texts(error)
         self._bytes += _NUMBER_BYTES + len(pack(texts))
         if self._bytes > OUTCOME_BYTES:

@@ -1,4 +1,4 @@
-"""Keeps batches out of the log until their feature is enabled, and enables it when the first one comes."""
+"""Gate that keeps batches out of the log until their feature is enabled, and enables it on first use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftcluster.objects.batch_command import FEATURE
 Submit = Callable[[Proposal], None]
 
 ATTEMPT_SECONDS: Final = 0.1
-"""One attempt to enable the feature waits this long, so that the deadlines of the held batches are kept."""
+"""Timeout of one attempt to enable the feature. Kept short to honor the deadlines of held batches."""
 
 
 class EnableFeature(Protocol):
@@ -26,24 +26,24 @@ class EnableFeature(Protocol):
 
 
 class BatchGate:
-    """Holds a node's batches until it has seen the feature enabled. Other commands do not wait for them.
+    """Holds a node's batches until the node sees that the feature is enabled. Other commands are not delayed.
 
-    Any thread may call it. While batches are held, it runs the thread `raftcluster-batches`.
+    Thread-safe. The thread `raftcluster-batches` runs while any batches are held.
     """
 
     def __init__(self, enable_feature: EnableFeature, refuse: Callable[[Proposal, RaftclusterError], None]) -> None:
-        """Prepare the gate. `refuse` fails a command that was not sent."""
+        """Create a closed gate. `refuse` is called to fail a command that was not sent."""
         self._enable_feature = enable_feature
         self._refuse = refuse
         self._is_open = False
         self._held: list[tuple[Proposal, Submit]] = []
+        # No restart after an unexpected exception: a retry might send a command that was already refused.
         self._supervised = SupervisedPart("raftcluster-batches")
-        """The work is not retried after a defect, because that might send a command which was refused."""
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
-        """This lock guards `_is_open` and `_held`. The thread runs exactly while that is not empty."""
+        # Guards `_is_open` and `_held`. The thread runs if and only if `_held` is not empty.
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may make a nested call.
 
     def submit(self, proposal: Proposal, then: Submit) -> None:
-        """Pass the batch to `then`, at once or when the feature is enabled. Raises `Unavailable` if too many wait."""
+        """Pass the batch to `then` as soon as the feature is enabled. Raise `Unavailable` if too many are held."""
         with self._lock:
             if not self._is_open:
                 if len(self._held) >= limits.PENDING_COMMANDS:
@@ -57,7 +57,7 @@ class BatchGate:
     # ---- on the gate's thread
 
     def _run(self) -> None:
-        """Try to enable the feature, until no batch is left."""
+        """Keep trying to enable the feature until no batches are held."""
         is_holding = True
         while is_holding:
             try:
@@ -68,7 +68,7 @@ class BatchGate:
                 is_holding = self._pass_on()
 
     def _pass_on(self) -> bool:
-        """Send the held batches in their order. Returns True if more have come meanwhile, and else opens the gate."""
+        """Send the held batches in order. Return True if more arrived meanwhile; otherwise open the gate."""
         with self._lock:
             held = list(self._held)
         for proposal, then in held:
@@ -82,7 +82,7 @@ class BatchGate:
             return not self._is_open
 
     def _refuse_ended(self, error: RaftclusterError) -> bool:
-        """Fail the batches that cannot wait for another attempt. Returns whether any are left."""
+        """Fail the batches that cannot wait for another attempt. Return whether any are still held."""
         is_missing = error.code == "feature-missing"
         next_answer = time.monotonic() + ATTEMPT_SECONDS
         with self._lock:
@@ -95,7 +95,7 @@ class BatchGate:
 
 
 def _for_caller(error: RaftclusterError) -> RaftclusterError:
-    """Return the error of a batch that was not sent, because the attempt to enable the feature has raised `error`."""
+    """Return the error for a batch that was not sent because enabling the feature failed with `error`."""
     if isinstance(error, Rejected):
         return error
     return Unavailable(f"{FEATURE} could not be enabled: {error.message}", subject=error.subject, remedy="ask again")

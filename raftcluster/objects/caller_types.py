@@ -1,10 +1,10 @@
-"""Decides whether a method may run for a caller that has another version of the class.
+"""Compatibility check between a running method and a caller that has another version of the class.
 
-`upgrade=` converts a value when it is read from a row. A value that passed between the two versions as an argument or a
-result would be converted twice, or never. And a command must not run if its caller could not read the result.
+`upgrade=` converts a value when it is read from a row. A value passed between the two versions as an argument or a
+result would be converted twice, or never. In addition, a command must not run if its caller could not read the result.
 
-A node may not have the caller's class. So a handle sends the `MethodTypes` of its method beside each call, and the node
-compares them with those of the class that runs. They never enter the log.
+The node may not have the caller's class, so a handle sends its method's `MethodTypes` along with each call, and the
+node compares them with those of the running class. They never enter the log.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -21,18 +21,18 @@ from raftcluster.objects.type_changes import faults
 
 
 class MethodTypes(NamedTuple):
-    """What one version of a class says about one of its methods."""
+    """Type information about one method in one version of a class."""
 
     version: int
     tables: dict[str, int]
-    """The tables whose values may be among the arguments or in the result, by their stored names.
+    """The tables whose values may appear in the arguments or the result.
 
-    Each has the last version whose rows its `upgrade=` converts, or 0.
+    Maps each stored table name to the last version whose rows the table's `upgrade=` converts, or 0.
     """
     result: Encoding
 
     def packed(self) -> bytes:
-        """Return the form in which a handle sends this."""
+        """Return the wire format in which a handle sends these types."""
         return pack([self.version, self.tables, _to_value(self.result)])
 
 
@@ -45,7 +45,7 @@ class TypedCall(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def objection(caller_types: bytes, running_types: bytes, *, is_command: bool) -> str:
-    """Return what keeps the running method from serving the caller, or an empty text if nothing does."""
+    """Return the reason why the running method cannot serve the caller, or an empty string if it can."""
     caller = unpack_types(caller_types)
     running = unpack_types(running_types)
     earlier, later = sorted([caller, running], key=lambda each: each.version)
@@ -59,13 +59,13 @@ def objection(caller_types: bytes, running_types: bytes, *, is_command: bool) ->
 
 @lru_cache(maxsize=1024)
 def unpack_types(packed: bytes) -> MethodTypes:
-    """Return what `MethodTypes.packed` has packed. Its `result` can be compared, but converts nothing."""
+    """Invert `MethodTypes.packed`. The `result` encoding is good only for comparison, not for conversion."""
     version, tables, result, *_ = unpack(packed)
     return MethodTypes(int(version), {name: int(last) for name, last in tables.items()}, _from_value(result))
 
 
 def can_contain(outer: Encoding, inner: Encoding) -> bool:
-    """Return True if a value of the type `outer` may be or contain one of the type `inner`, other than None."""
+    """Return whether a value of type `outer` may be, or contain, a value of type `inner` other than None."""
     if inner.form in ("union", "tagged"):
         return any(can_contain(outer, each) for each in inner.parts)
     return inner.text != "None" and inner.text in _texts_within(outer)

@@ -1,11 +1,11 @@
-"""The catalog of a replicated object: which commands and tables each member's program has, and which are enabled.
+"""The catalog of a replicated object: which commands and tables each member has, and which are enabled.
 
-Members are upgraded one by one, and all apply the same log. So each node announces the signatures of its class, and a
-command is enabled by the log entry with which the last member announces it. Until then every node refuses the command
-with the same words, which it takes from the catalog.
+Members are upgraded one by one, yet all apply the same log. Each node therefore announces the signatures of its class,
+and a command is enabled by the log entry in which the last member announces it. Until then, every node rejects the
+command with the same message, which is derived from the catalog.
 
-What is enabled stays enabled for that version of the class. A program that lacks it stops before it could apply it
-differently.
+Once enabled, a command or table stays enabled for that version of the class. A node whose class lacks it stops before
+it could apply the log differently.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -22,23 +22,23 @@ from raftcluster.objects.encoding import Scope, encoding_of
 from raftcluster.objects.rows import FACTS
 
 Signatures = dict[str, str]
-"""Maps the name of each command and table to the text of its types."""
+"""Maps the name of each command and table to a string that describes its types."""
 
 _KEY: Final = b".catalog"
 
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """What one node tells the cluster about its class, and about the members that it knows."""
+    """A node's report to the cluster of its class signatures and the members that it knows."""
 
     node: str
     """The id of the announcing node."""
     versions: dict[int, Signatures]
     """The signatures by version of the class. A migrating node announces the old and the new version."""
     members: dict[str, str]
-    """The members' names by their ids. The node reads them linearizably, because a command cannot read their table."""
+    """Member names by id. The node reads them linearizably, since a command cannot read the member table."""
     revision: int
-    """The revision of the members' table at that read. It also rises with a restore or a recovery."""
+    """Revision of the member table when `members` was read. A restore or a recovery also increases it."""
 
 
 @dataclass(slots=True)
@@ -46,10 +46,10 @@ class Catalog:
     """All announcements for one object, and what they have enabled. It is stored as one row."""
 
     members: dict[str, str] = field(default_factory=dict)
-    """The members' names by their ids, from the announcement with the highest revision."""
+    """Member names by id, from the announcement with the highest revision."""
     revision: int = 0
     announced: dict[str, dict[int, Signatures]] = field(default_factory=dict)
-    """The signatures by the id of the member, and then by version of the class."""
+    """The announced signatures, by member id and then by class version."""
     enabled: dict[int, Signatures] = field(default_factory=dict)
     """The signatures that all members have announced at some time, by version of the class."""
 
@@ -60,9 +60,9 @@ class Catalog:
         return Catalog() if row is None else _CATALOG.decode(unpack(row))
 
     def add(self, announcement: Announcement, tables: Tables) -> None:
-        """Record the announcement, enable what all members have now, and store the catalog."""
+        """Record the announcement, enable the signatures that all members now share, and store the catalog."""
         if not self._is_compatible(announcement):
-            return  # The announcing node stops. Ignoring it lets that node be downgraded again.
+            return  # The announcing node stops. Ignoring its announcement allows it to be downgraded again.
         if announcement.revision >= self.revision:  # An older list could lack a member that has joined meanwhile.
             self.members = announcement.members
             self.revision = announcement.revision
@@ -76,16 +76,16 @@ class Catalog:
     def usable(self, version: int) -> Signatures | None:
         """Return the signatures that may be used in this version of the class.
 
-        These are the enabled ones. While some members have not announced the version, they are the ones that the other
-        members have in common. Before the first announcement the result is None. Only nodes of release 0.2 send
-        commands that early; see the module `screening`.
+        Normally those are the enabled ones. While some members have not announced the version, they are the ones that
+        the other members have in common. Before the first announcement the result is None. Only release 0.2 nodes send
+        commands that early; see the `screening` module.
         """
         return self.enabled[version] if version in self.enabled else self._common(version)
 
     def hosts_without(self, has_it: Callable[[Mapping[int, Signatures]], bool]) -> str:
-        """Return the names of the members whose announced versions fail the test `has_it`, separated by commas.
+        """Return the comma-separated names of the members whose announced versions fail the test `has_it`.
 
-        The text is empty if no member fails the test, and also if all do, since then no host is behind the others.
+        The string is empty if no member fails the test, and also if all do, since then no host is behind the others.
         """
         names = sorted(name for node, name in self.members.items() if not has_it(self.announced.get(node, {})))
         return ", ".join(names) if len(names) < len(self.members) else ""

@@ -1,4 +1,4 @@
-"""The node's end of a watch: a position among the kept changes of a table."""
+"""The node's side of a watch: a position in the retained changes of a table."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from raftcluster.objects.rows import ObjectRows, table_prefix
 
 
 class ChangeCursor:
-    """An `AwaitedCursor` over the changes after the number `since`. Each is a dict with `number`, `key` and `row`.
+    """An `AwaitedCursor` over the changes after the number `since`. Each is a dict of `number`, `key` and `row`.
 
-    It outlasts a node that does not answer in time, such as one that applies its log after a restart.
+    The cursor retries if the node does not respond in time, for example while it replays its log after a restart.
     """
 
     def __init__(self, host: Host, machine: str, table: str, since: int) -> None:
@@ -28,13 +28,13 @@ class ChangeCursor:
         self._loaded: deque[Value] = deque()
 
     def begin(self) -> None:
-        """The position is known already."""
+        """Do nothing: the start position is already known."""
 
     async def abegin(self) -> None:
-        """The position is known already."""
+        """Do nothing: the start position is already known."""
 
     def passed(self) -> None:
-        """Nothing is recorded."""
+        """Do nothing: this cursor does not persist its progress."""
 
     def take(self) -> Value | None:
         return self._loaded.popleft() if self._loaded else None

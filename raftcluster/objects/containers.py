@@ -1,7 +1,7 @@
 """Ready-made objects that hold values by key: `Dict`, `Set` and `Counter`.
 
-They are written like any user's class. Their commands are replicated, so a released one never changes: new behaviour
-needs a new command, which is marked as `added`.
+They are written like any application class. Their commands are replicated, so a released command must never change: new
+behavior needs a new command, marked as `added`.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 _CLEARED_ROWS: Final = 1_000
-"""One command removes at most this many rows, because all other calls wait while it runs."""
+"""Maximum number of rows that one command removes, since it blocks all other calls while it runs."""
 
 
 def _check_ttl(arguments: Mapping[str, Value]) -> None:
-    """Raise `Rejected` for a `ttl` with which a write would not store its entry, but remove the one that is there."""
+    """Raise `Rejected` for a `ttl` that would make a write remove the existing entry instead of storing one."""
     ttl = arguments.get("ttl")
-    if ttl is not None and not ttl > 0:  # This refuses NaN, too.
+    if ttl is not None and not ttl > 0:  # Also rejects NaN.
         raise invalid("ttl", ttl, "give more than 0 seconds, or None for an entry that never expires")
 
 
 class _Container(Replicated, Generic[K, V]):
-    """The base of the objects that consist of one table."""
+    """Base class for objects that consist of a single table."""
 
     table: Table[K, V] = Table()
-    """The object's rows. Use the table to watch them, and in the commands of a subclass."""
+    """The underlying table. Use it to watch for changes, and in the commands of a subclass."""
 
     @has_twin
     def clear(self) -> None:
-        """Remove everything.
+        """Remove all entries.
 
         One command removes up to 1,000 rows. A larger object needs several, and other commands may be applied between
         them.
@@ -49,7 +49,7 @@ class _Container(Replicated, Generic[K, V]):
             pass
 
     async def aclear(self) -> None:
-        """Do the same as `clear`, from asyncio."""
+        """Async version of `clear`."""
         while await self._clear_some.acall():
             pass
 
@@ -63,7 +63,7 @@ class _Container(Replicated, Generic[K, V]):
 
     @command
     def _clear_some(self) -> bool:
-        """Remove the first rows, and return whether there may be more."""
+        """Remove up to `_CLEARED_ROWS` rows, and return whether there may be more."""
         keys = list(islice(self.table, _CLEARED_ROWS))
         for key in keys:
             self.table.delete(key)
@@ -90,9 +90,9 @@ class Dict(_Container[K, V]):
 
         class Users(Dict[str, User], name="users"): ...
 
-    Reading or deleting a missing key with `[]` raises `NoSuchKey`. A method with the argument `ttl` writes entries that
-    expire after this many seconds. Without `ttl` they never expire, even if the entries that they replace did. A
-    handle refuses a `ttl` of 0 or less with `Rejected`.
+    Reading or deleting a missing key with `[]` raises `NoSuchKey`. Methods that accept `ttl` write entries that expire
+    after that many seconds. Without `ttl` the entries never expire, even if the ones they replace had an expiry. A
+    handle rejects a `ttl` of 0 or less with `Rejected`.
     """
 
     @overload
@@ -108,21 +108,21 @@ class Dict(_Container[K, V]):
     def items(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
-        """Iterate over the keys and values in the order of the keys. The arguments are those of `BoundTable.items`."""
+        """Iterate over the (key, value) pairs in key order. See `BoundTable.items` for the arguments."""
         return self.table.items(prefix, start=start, stop=stop, reverse=reverse)
 
     @has_twin
     def keys(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> Iterator[K]:
-        """Iterate over the keys in their order. The arguments are those of `BoundTable.items`."""
+        """Iterate over the keys in sorted order. See `BoundTable.items` for the arguments."""
         return self.table.keys(prefix, start=start, stop=stop, reverse=reverse)
 
     @has_twin
     def values(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> Iterator[V]:
-        """Iterate over the values in the order of their keys. The arguments are those of `BoundTable.items`."""
+        """Iterate over the values in key order. See `BoundTable.items` for the arguments."""
         return self.table.values(prefix, start=start, stop=stop, reverse=reverse)
 
     @overload
@@ -130,51 +130,51 @@ class Dict(_Container[K, V]):
     @overload
     async def aget(self, key: K, default: T) -> V | T: ...
     async def aget(self, key: K, default: Any = None) -> Any:
-        """Do the same as `get`, from asyncio."""
+        """Async version of `get`."""
         return await self.table.aget(key, default)
 
     def aitems(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[tuple[K, V]]:
-        """Do the same as `items`, for `async for`."""
+        """Async version of `items`, for `async for`."""
         return self.table.aitems(prefix, start=start, stop=stop, reverse=reverse)
 
     def akeys(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[K]:
-        """Do the same as `keys`, for `async for`."""
+        """Async version of `keys`, for `async for`."""
         return self.table.akeys(prefix, start=start, stop=stop, reverse=reverse)
 
     def avalues(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[V]:
-        """Do the same as `values`, for `async for`."""
+        """Async version of `values`, for `async for`."""
         return self.table.avalues(prefix, start=start, stop=stop, reverse=reverse)
 
     @checked_by(_check_ttl)
     @command
     def set(self, key: K, value: V, ttl: float | None = None) -> None:
-        """Store `value` under `key`. With `ttl` the entry expires after this many seconds."""
+        """Store `value` under `key`. If `ttl` is given, the entry expires after that many seconds."""
         self.table.set(key, value, ttl=ttl)
 
     @checked_by(_check_ttl)
     @command
     def update(self, entries: Mapping[K, V], ttl: float | None = None) -> None:
-        """Store all of `entries` in one command, so that either all are written or none."""
+        """Store all of `entries` atomically, in one command."""
         for key, value in entries.items():
             self.table.set(key, value, ttl=ttl)
 
     @checked_by(_check_ttl)
     @command
     def setdefault(self, key: K, value: V, ttl: float | None = None) -> V:
-        """Store `value` under `key`, unless the key has an entry already.
+        """Store `value` under `key`, unless the key already has an entry.
 
         Returns:
-            The value that the key has now.
+            The key's value after the call.
 
         Raises:
-            Rejected: That value is larger than the 16 KiB that a command may return. Nothing was stored. For such
-                a value use `compare_and_set(key, None, value)`, and then `get`.
+            Rejected: That value exceeds the 16 KiB that a command may return. Nothing was stored. For such a value, use
+                `compare_and_set(key, None, value)` followed by `get`.
         """
         if key not in self.table:
             self.table.set(key, value, ttl=ttl)
@@ -183,7 +183,7 @@ class Dict(_Container[K, V]):
     @checked_by(_check_ttl)
     @command
     def compare_and_set(self, key: K, expected: V | None, value: V, ttl: float | None = None) -> bool:
-        """Store `value` under `key` if its present value equals `expected`. A missing entry counts as None.
+        """Store `value` under `key` if the current value equals `expected`. A missing entry counts as None.
 
         Returns:
             True if the value was stored.
@@ -195,12 +195,12 @@ class Dict(_Container[K, V]):
 
     @command
     def delete(self, key: K) -> bool:
-        """Remove the entry of `key`, and return whether there was one."""
+        """Remove the entry for `key`, and return whether there was one."""
         return self.table.delete(key)
 
     @command
     def pop(self, key: K, default: V | None = None) -> V | None:
-        """Remove the entry of `key`.
+        """Remove the entry for `key`, and return its value.
 
         Returns:
             The entry's value, or `default` if there was no entry.
@@ -235,13 +235,13 @@ class Set(_Container[K, None]):
     @checked_by(_check_ttl)
     @command
     def add(self, item: K, ttl: float | None = None) -> bool:
-        """Add the item.
+        """Add the item to the set.
 
         Args:
-            ttl: The item expires after this many seconds, or never with None. This replaces an earlier expiry.
+            ttl: Seconds until the item expires, or None for never. Replaces any earlier expiry.
 
         Returns:
-            True if the item is new, and False if it was in the set already.
+            True if the item is new, False if it was already in the set.
 
         Raises:
             Rejected: `ttl` is 0 or less.
@@ -258,7 +258,7 @@ class Set(_Container[K, None]):
     @added
     @command
     def update(self, items: Iterable[K], ttl: float | None = None) -> None:
-        """Add all of `items` in one command, so that either all are added or none. `ttl` is that of `add`."""
+        """Add all of `items` atomically, in one command. `ttl` has the same meaning as in `add`."""
         _check_ttl({"ttl": ttl})
         for item in items:
             self.table.set(item, None, ttl=ttl)
@@ -277,7 +277,7 @@ class Set(_Container[K, None]):
     @added
     @command
     def pop(self) -> K:
-        """Remove the first item in the order of the set, and return it. No other caller gets the same item.
+        """Remove and return the first item in sort order. No other caller receives the same item.
 
         Raises:
             NoSuchKey: The set is empty.
@@ -289,31 +289,31 @@ class Set(_Container[K, None]):
 
 
 class Counter(_Container[str, int]):
-    """Replicated whole numbers, one for each key. Each begins at 0.
+    """Replicated integer counters, one per key. Each starts at 0.
 
         class Visits(Counter, name="visits"): ...
 
-    For a single number, leave the key out. `in`, `len` and iteration see the keys that were written and not reset.
+    For a single counter, omit the key. `in`, `len` and iteration see the keys that were written and not reset.
     """
 
     @has_twin
     def get(self, key: str = "") -> int:
-        """Return the number of `key`, which is 0 for an unknown key."""
+        """Return the count for `key`, or 0 if the key is unknown."""
         return self.table.get(key, 0)
 
     async def aget(self, key: str = "") -> int:
-        """Do the same as `get`, from asyncio."""
+        """Async version of `get`."""
         return await self.table.aget(key, 0)
 
     @command
     def add(self, amount: int = 1, key: str = "") -> int:
-        """Add `amount`, which may be negative, to the number of `key`.
+        """Add `amount`, which may be negative, to the count for `key`.
 
         Returns:
-            The new number.
+            The new count.
 
         Raises:
-            Rejected: The new number would need more than 64 bits.
+            Rejected: The new count would not fit in 64 bits.
         """
         number = self.table.get(key, 0) + amount
         self.table.set(key, number)
@@ -322,14 +322,14 @@ class Counter(_Container[str, int]):
     @added
     @command
     def set(self, number: int, key: str = "") -> int:
-        """Make `number` the number of `key`, and return what it was before."""
+        """Set the count for `key` to `number`, and return the previous count."""
         before = self.table.get(key, 0)
         self.table.set(key, number)
         return before
 
     @command
     def reset(self, key: str = "") -> int:
-        """Set the number of `key` back to 0, and return what it was before."""
+        """Reset the count for `key` to 0, and return the previous count."""
         number = self.table.get(key, 0)
         self.table.delete(key)
         return number

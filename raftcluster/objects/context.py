@@ -1,6 +1,6 @@
-"""The context of a replicated object, which decides what its methods and tables do when they are used.
+"""The context of a replicated object, which determines how its methods and tables behave.
 
-Inside a command or read the context is a `Frame`, which works on the node's tables directly. At a handle such as
+Inside a command or read, the context is a `Frame`, which accesses the node's tables directly. On a handle such as
 `Limits(node)` it is a `handle.Handle`, which sends each call to the node.
 """
 
@@ -18,18 +18,18 @@ from raftcluster.objects.batch import Sender
 from raftcluster.objects.rows import ObjectRows, Page
 
 _SHALLOW_CALLS: Final = 8
-"""Up to this depth, a method calls another without a look at the stack, which would cost some microseconds."""
+"""Nesting depth up to which method calls skip the stack check, which costs a few microseconds."""
 _SPARE_FRAMES: Final = 40
-"""A deeper call needs room for this many frames on the stack. That is enough for its tables, and to undo its writes."""
+"""Free stack frames that a more deeply nested call needs: enough to access its tables and undo its writes."""
 
 OnOutcome = Callable[[Any, RaftclusterError | None], object]
-"""A callback that gets `(result, None)` or `(None, error)`."""
+"""A callback that receives `(result, None)` or `(None, error)`."""
 Submit = Callable[[OnOutcome, tuple[Any, ...], Mapping[str, Any]], None]
-"""A function that takes a callback for the outcome of a call, and the call's positional and named arguments."""
+"""A function that submits a call, given an outcome callback and the positional and keyword arguments."""
 
 
 class Function(Protocol):
-    """A command or a read, as far as a context needs to know it. `methods.Method` implements it."""
+    """A context's view of a command or read. Implemented by `methods.Method`."""
 
     name: str
     is_command: bool
@@ -37,10 +37,10 @@ class Function(Protocol):
 
 
 class Context(Protocol):
-    """What the methods and tables of an object need from their context. Keys and rows are encoded as in `rows`."""
+    """The interface through which an object's methods and tables work. Keys and rows are encoded as in `rows`."""
 
     is_handle: ClassVar[bool]
-    """This is false inside a command or read."""
+    """True on a handle, False inside a command or read."""
 
     @property
     def time(self) -> int:
@@ -53,41 +53,41 @@ class Context(Protocol):
         """Return up to `limit` rows with start <= key < stop, and the key at which the next page begins."""
 
     def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
-        """Return up to `limit` rows from the end of that range, and the key before which the next page ends."""
+        """Like `page`, but scan backward, and return the exclusive end key of the next page."""
 
     def count(self, prefix: bytes) -> int:
         """Return the number of rows in the table with this prefix."""
 
     async def aget(self, key: bytes) -> bytes | None:
-        """Do the same as `get`, from asyncio."""
+        """Async version of `get`."""
 
     async def aread(self, request: Value) -> Value:
-        """Make one of the library's own reads from asyncio. The module `definition` lists them."""
+        """Run one of the library's built-in reads from asyncio. They are listed in the `definition` module."""
 
     def run(self, method: Function, owner: Any, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
-        """Call a command or read of the object `owner`, and return its result. A handle needs no `owner`."""
+        """Call a command or read on the object `owner`, and return its result. A handle ignores `owner`."""
 
     async def arun(self, method: Function, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
         """Call a command or read from asyncio, and return its result."""
 
     def submitter(self, method: Function) -> Submit:
-        """Return the function that sends a call of this command without waiting."""
+        """Return a function that submits calls of this command without waiting for them."""
 
     def batch(self, method: Function) -> Sender:
-        """Return what collects and sends many calls of a command."""
+        """Return a `Sender` that collects and sends many calls of a command."""
 
     def follow(self, table: str, since: int | None) -> Iteration[Value]:
-        """Return an iterator over the table's changes after the number `since`, or from now on with None."""
+        """Return an iterator over the table's changes after the number `since`, or future ones if it is None."""
 
     async def afollow(self, table: str, since: int | None) -> AsyncIteration[Value]:
-        """Do the same as `follow`, for `async for`."""
+        """Async version of `follow`, for `async for`."""
 
     def writable(self, subject: str) -> ObjectRows:
-        """Return the rows for writing. Outside a command it raises `Rejected`, which names `subject`."""
+        """Return the rows for writing. Outside a command, raise `Rejected` with `subject` in the message."""
 
 
 class Frame(ObjectRows):
-    """The `Context` of `self` in a command. It refuses everything that would wait. Only the tick thread uses it."""
+    """The `Context` of `self` in a command. Rejects anything that would wait. Used only on the tick thread."""
 
     __slots__ = ("_calls", "_overflow", "pack_scalar")
 
@@ -96,17 +96,17 @@ class Frame(ObjectRows):
     def __init__(self, tables: Any, time: int, packer: Callable[[Value], bytes] = pack) -> None:
         super().__init__(tables, time)
         self.pack_scalar = packer
-        """This packs the scalars that commands store."""
+        """Packs the scalars that commands store."""
+        # Stack of the nested method calls in progress, outermost first.
         self._calls: list[Function] = []
-        """These methods have been called by another one and have not returned, the outermost first."""
+        # The error that aborts a runaway recursion. Stays set until the last recursive call has exited.
         self._overflow: RecursionError | None = None
-        """This error ends a recursion that has become too deep. It is set until the last recursive call has ended."""
 
     def writable(self, subject: str) -> ObjectRows:
         return self
 
     def run(self, method: Function, owner: Any, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
-        """Call another method directly. A command that raises is undone, because its caller may catch the error."""
+        """Call another method directly. A command that raises is undone here, as the caller may catch the error."""
         with self.writable(method.name).savepoint() if method.is_command else nullcontext():
             self._begin_call(method)
             try:
@@ -118,9 +118,10 @@ class Frame(ObjectRows):
                 self._end_call()
 
     def _begin_call(self, method: Function) -> None:
-        """Note a call of `method`. Raises `RecursionError` if the stack is nearly full.
+        """Record the start of a call to `method`. Raise `RecursionError` if the stack is nearly full.
 
-        That must be found here and not inside a table, whose need of frames depends on where this node has the row.
+        The overflow must be detected here rather than inside a table access, whose stack usage depends on where this
+        node holds the row.
         """
         if self._overflow is not None:
             raise self._overflow
@@ -132,9 +133,9 @@ class Frame(ObjectRows):
         self._calls.append(method)
 
     def _end_call(self) -> None:
-        """Note the end of the innermost call. After an overflow, a recursive call fails even if it has caught that.
+        """Record the end of the innermost call. After an overflow, a recursive call fails even if it caught the error.
 
-        The depth at which the stack is full may differ between nodes, so no result or write must depend on it.
+        The depth at which the stack overflows may differ between nodes, so no result or write may depend on it.
         """
         self._calls.pop()
         overflow = self._overflow
@@ -169,7 +170,7 @@ class Frame(ObjectRows):
 
 
 class ReadFrame(Frame):
-    """The `Context` of `self` in a read. It refuses writes, too."""
+    """The `Context` of `self` in a read. Like `Frame`, but also rejects writes."""
 
     __slots__ = ()
 
@@ -178,13 +179,13 @@ class ReadFrame(Frame):
 
 
 def outside_command(subject: str) -> Rejected:
-    """Return the error for a change that is made outside a command, and so would not be replicated."""
+    """Return the error for a change attempted outside a command, where it would not be replicated."""
     remedy = "do this in a method with @command"
     return Rejected(f"{subject} changes the object, which only a command may do", subject=subject, remedy=remedy)
 
 
 def _has_room(frames: int) -> bool:
-    """Return True if this many more frames fit on the stack."""
+    """Return whether `frames` more frames fit on the stack."""
     try:
         return frames == 0 or _has_room(frames - 1)
     except RecursionError:

@@ -1,7 +1,7 @@
-"""Finds the fields of a dataclass whose default may differ between calls or hosts, as with `default_factory=uuid4`.
+"""Detection of dataclass defaults that may differ between calls or hosts, such as `default_factory=uuid4`.
 
-Calling a factory twice would not show that `date.today` varies. So a factory counts as constant only if everything that
-it names is known to be, and no other is called here.
+Calling a factory twice would not reveal that `date.today` varies. A factory therefore counts as constant only if
+everything it references is known to be constant. Other factories are never called here.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -27,11 +27,11 @@ _CONSTANTS: Final = (
     *(collections.OrderedDict, collections.Counter, collections.defaultdict),
     *(date, datetime, timedelta, UTC, Decimal, UUID),
 )
-"""These give equal values for equal arguments. Their attributes, such as `datetime.now`, need not."""
+"""Objects that yield equal values for equal arguments. Their attributes, such as `datetime.now`, may not."""
 
 
 def varying_fields(kind: Any) -> frozenset[str]:
-    """Return the names of the record's fields whose `default_factory` is not known to give the same value always."""
+    """Return the names of the record's fields whose `default_factory` is not known to be constant."""
     return frozenset(name for name, factory in _factories(kind).items() if not _is_constant(factory, ()))
 
 
@@ -42,19 +42,19 @@ def constant_defaults(kind: Any) -> dict[str, Any]:
     found = {each.name: each.default for each in dataclasses.fields(kind) if each.default is not dataclasses.MISSING}
     for name, factory in _factories(kind).items():
         if _is_constant(factory, ()):
-            with suppress(Exception):  # A program that always gives the field may never have called its factory.
+            with suppress(Exception):  # The factory may be broken unnoticed if the field is always passed.
                 found[name] = factory()
     return found
 
 
 def _factories(kind: Any) -> dict[str, Any]:
-    """Return the factories of a dataclass by the names of their fields. Other records have none."""
+    """Return the default factories of a dataclass by field name. Other record types have none."""
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
     return {each.name: each.default_factory for each in fields if each.default_factory is not dataclasses.MISSING}
 
 
 def _is_constant(factory: Any, callers: tuple[Any, ...]) -> bool:
-    """Return whether the factory is known to give the same value always. `callers` have named it, directly or not."""
+    """Return whether the factory is known to be constant. `callers` is the chain of factories that led to it."""
     factory = typing.get_origin(factory) or factory
     if any(factory is each for each in _CONSTANTS) or isinstance(factory, enum.EnumType):
         return True
@@ -74,7 +74,7 @@ def _names_only_constants(function: types.FunctionType, callers: tuple[Any, ...]
         return False
     try:
         enclosed = [cell.cell_contents for cell in function.__closure__ or ()]
-    except ValueError:  # The enclosing function has not set the variable yet.
+    except ValueError:  # The enclosing function has not assigned the variable yet.
         return False
     names = {**vars(builtins), **function.__globals__, **dict(zip(code.co_freevars, enclosed, strict=True))}
     named = None
@@ -83,7 +83,7 @@ def _names_only_constants(function: types.FunctionType, callers: tuple[Any, ...]
             named = names.get(step.argval)
             if not _is_constant(named, (*callers, function)):
                 return False
-        elif step.opcode in dis.hasname:  # The step imports a module, or uses an attribute of what was named before.
+        elif step.opcode in dis.hasname:  # An import, or access to an attribute of the last name loaded.
             if not isinstance(named, enum.EnumType) or step.argval not in named.__members__:
                 return False
     return True

@@ -1,12 +1,12 @@
-"""Finds the arguments that another version of a class would take, but would change on the way.
+"""Detection of arguments that another version of a class would accept but silently alter.
 
-Decoding is lenient, because a class must read old rows: it ignores an unknown field, and fills in a missing one. For an
-argument that would be a silent loss. A newer caller's field would be dropped, and an older caller would reset a field
-that it has never seen.
+Decoding is lenient, because a class must be able to read old rows: it ignores unknown fields and fills in missing ones.
+For an argument, that would mean silent data loss. A newer caller's field would be dropped, and an older caller would
+reset a field that it does not know about.
 
-A node may not have the caller's class. So a handle adds a `Note` to each encoded record, which says what that class
-knows. The node checks the arguments with these notes, and removes them before the command enters the log. A node of
-release 0.2 ignores them like any unknown field.
+The node may not have the caller's class, so a handle attaches a `Note` to each encoded record, describing what that
+class knows. The node uses the notes to check the arguments, and strips them before the command enters the log. A
+release 0.2 node ignores them like any unknown field.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -22,39 +22,40 @@ from raftcluster.codec import Value, pack
 from raftcluster.objects.encoding import Encoding, Mismatch
 
 _NOTE: Final = "\0raftcluster"
-"""A record has its note under this key, which cannot be the name of a field."""
+"""The key of the note in an encoded record. It cannot collide with a field name."""
 _EXACT_WORDS: Final = frozenset({"None", "bool", "int", "str", "bytes", "list", "tuple", "dict"})
-"""A type whose text has only these words either refuses a value or keeps it as it is."""
+"""Type names that never alter a value: a type built only from them either rejects it or keeps it intact."""
 
 Parameters = Mapping[str, Encoding]
 """The encodings of a method's parameters by name."""
 
 
 class Misfit(Exception):
-    """The class would change an argument. The text leads to the place, as in "value: blocked is unknown"."""
+    """The class would alter an argument. The message gives the path, as in "value: blocked is unknown"."""
 
 
 class Note(NamedTuple):
-    """What the caller's class says about one record. It is sent as a list."""
+    """Metadata about one encoded record, from the caller's class. Sent as a list."""
 
     version: int
     """The version of the caller's class."""
     converted: int
-    """The last version whose rows that class converts with `upgrade=`, or 0.
+    """The last version whose rows the caller's class converts with `upgrade=`, or 0.
 
-    An upgrade may give a new field something else than its default, so such a version cannot do without the field.
+    An upgrade may set a new field to something other than its default, so the field cannot be dropped for such a
+    version.
     """
     spare: list[str]
-    """The fields that have their defaults, and the keys of a typed dict that were left out."""
+    """The fields that are at their default values, and the omitted keys of a typed dict."""
 
 
 def can_change(encoding: Encoding) -> bool:
-    """Return whether a value of another version might be changed by this encoding. Others need no check."""
+    """Return whether this encoding might alter a value from another version. If not, it needs no check."""
     return encoding.fields is not None or not set(re.findall(r"\w+|\{", encoding.text)) <= _EXACT_WORDS
 
 
 def add_notes(parameters: Parameters, given: dict[str, Value], version: int, converted: int) -> None:
-    """Add a note to each record among the encoded arguments `given`. `Note` describes the other arguments."""
+    """Add a note to each record in the encoded arguments `given`. See `Note` for `version` and `converted`."""
 
     def add(encoding: Encoding, plain: Any) -> None:
         if encoding.fields is not None and type(plain) is dict:
@@ -70,12 +71,12 @@ def has_notes(given: dict[str, Value]) -> bool:
 
 
 def check_and_remove_notes(parameters: Parameters, given: dict[str, Value], version: int, *, is_command: bool) -> None:
-    """Check the encoded arguments `given` for the class of this version, and then remove their notes.
+    """Check the encoded arguments `given` against this version of the class, and then strip their notes.
 
-    What the class refuses by itself passes here, such as an unknown member of an enum.
+    Values that the class rejects anyway, such as an unknown enum member, pass this check.
 
     Raises:
-        Misfit: The class would change an argument. The arguments are left as they were.
+        Misfit: The class would alter an argument. The arguments are left untouched.
     """
     noted: list[dict[str, Value]] = []
 
@@ -108,7 +109,7 @@ def _has_default(record: Encoding, name: str, plain: Value) -> bool:
 
 
 def _note_of(record: dict[str, Value]) -> Note | None:
-    """Return the note of an encoded record. It has none if the caller is of release 0.2."""
+    """Return the note of an encoded record, or None if it has none, as when the caller runs release 0.2."""
     match record.get(_NOTE):
         case [int(version), int(converted), list(spare), *_]:
             return Note(version, converted, spare)
@@ -116,7 +117,7 @@ def _note_of(record: dict[str, Value]) -> Note | None:
 
 
 def _check_unknown_fields(record: Encoding, plain: dict[str, Value], note: Note | None, version: int) -> None:
-    """Raise `Misfit` for a field that would be dropped, unless the caller's class would fill in the same again."""
+    """Raise `Misfit` for a field that would be dropped, unless the caller's class would restore the same value."""
     spare = note.spare if note is not None and note.converted < version else ()
     for name in plain:
         if name not in (record.fields or ()) and name != _NOTE and name not in spare:
@@ -140,19 +141,19 @@ def _check_missing_fields(record: Encoding, plain: dict[str, Value], note: Note 
 
 
 def _check_set(encoding: Encoding, items: list[Value]) -> None:
-    """Raise `Misfit` unless the items are sorted and distinct, as they are if the caller has a set, too."""
+    """Raise `Misfit` unless the items are sorted and distinct, as they are if the caller also uses a set."""
     packed = [pack(_without_notes(each)) for each in items]
     if any(earlier > later for earlier, later in pairwise(packed)) or _has_repetition(items):
         raise Misfit(f"{encoding.text} would lose the order or the repetitions of a list")
 
 
 def _has_repetition(items: list[Value]) -> bool:
-    """Return whether a text or a whole number occurs twice. Other items of a set, as NaNs, may be encoded alike."""
+    """Return whether a string or an integer occurs twice. Other set items, such as NaNs, may encode equally."""
     return any(type(earlier) in (int, str) and earlier == later for earlier, later in pairwise(items))
 
 
 def _check_single_value(encoding: Encoding, plain: Value) -> None:
-    """Raise `Misfit` if the value comes back changed, as unknown flags do, or a large `int` from a `float`."""
+    """Raise `Misfit` if the value does not round-trip, like unknown flags or a large `int` read as a `float`."""
     try:
         is_kept = encoding.encode(encoding.decode(plain)) == plain
     except Mismatch:
@@ -184,11 +185,11 @@ def _without_notes(plain: Value) -> Value:
     return plain
 
 
-# ---- the walk through an encoded value
+# ---- traversal of an encoded value
 
 
 def _visit_each(encodings: Parameters, values: dict[str, Value], visit: Callable[[Encoding, Any], None]) -> None:
-    """Walk through those of the named values that have an encoding. A `Misfit` gets the name in front."""
+    """Walk each named value that has an encoding. The name is prefixed to the message of any `Misfit`."""
     for name, encoding in encodings.items():
         if name in values and encoding.text not in _EXACT_WORDS:
             try:
@@ -198,7 +199,7 @@ def _visit_each(encodings: Parameters, values: dict[str, Value], visit: Callable
 
 
 def _walk(encoding: Encoding, plain: Any, visit: Callable[[Encoding, Any], None]) -> None:
-    """Call `visit` for the value and for all that is in it, as far as it has the form of the encoding."""
+    """Call `visit` on the value and, recursively, on its contents, as far as its shape matches the encoding."""
     visit(encoding, plain)
     if type(plain) is dict and encoding.fields is not None:
         _visit_each(encoding.fields, plain, visit)
@@ -211,7 +212,7 @@ def _contents(encoding: Encoding, plain: Any) -> list[tuple[Encoding, Any]]:
     """Return the values in an encoded container, each with its encoding."""
     parts = encoding.parts
     if encoding.form == "union":
-        return [(each, plain) for each in parts]  # At most one member has the form of a list or dict, or its tag.
+        return [(each, plain) for each in parts]  # At most one member matches the value's shape or tag.
     if not parts or type(plain) is not list:
         return []
     if encoding.form == "tagged":

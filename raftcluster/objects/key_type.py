@@ -1,10 +1,10 @@
-"""Checks the keys of one table against their declared type, and converts them to the bytes of `keys` and back.
+"""Validation of a table's keys against their declared type, and conversion to and from the bytes of `keys`.
 
-Texts, numbers and tuples of these need no declaration. Every other type does: release 0.2 rejects such a key in a table
-without a type, and all nodes must give a command the same result.
+Strings, numbers and tuples of these need no declaration. Every other type does: release 0.2 rejects such a key in an
+untyped table, and all nodes must produce the same result for a command.
 
-A member of an enum is stored as the number or text that it is, if Python compares it as one. A flag is stored as its
-number, and any other member as its name.
+An enum member is stored as a number or a string if Python compares it as one. A flag is stored as its numeric value,
+and any other member as its name.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -22,43 +22,43 @@ from raftcluster.objects.encoding import ANY, Encoding, Mismatch
 from raftcluster.objects.keys import END, decode_key, encode_basic_key, encode_key, end_of_prefix
 
 _BASIC_WORDS: Final = frozenset({"Any", "str", "int", "float", "tuple"})
-"""Only these words occur in the text of a type whose keys are texts, numbers, or tuples of these."""
+"""The only type names that occur in the description of a key type made of strings, numbers and tuples."""
 _NUMBERS: Final = ("int", "float")
 _REMEDY: Final = "use str, int, float, bytes, UUID, datetime, date, an enum, or a tuple of these"
 
 
 class BasicKeys:
-    """Keys that are texts, numbers, or tuples of these. The methods raise `Mismatch` for any other."""
+    """Codec for keys that are strings, numbers, or tuples of these. Other keys raise `Mismatch`."""
 
     def __init__(self, encoding: Encoding) -> None:
         self.encoding = encoding
-        """The declared type. The catalog stores and compares its text."""
+        """The declared key type. The catalog stores and compares its `text`."""
 
     def encode(self, key: object) -> bytes:
-        """Return the bytes of a whole key."""
+        """Encode a complete key."""
         if self.encoding is not ANY:
-            self.encoding.encode(key)  # This only checks the type.
+            self.encoding.encode(key)  # Only validates the type.
         return encode_basic_key(key)
 
     def encode_bound(self, bound: object) -> bytes:
-        """Return the bytes of a key, or of the first items of one."""
+        """Encode a range bound: a key, or the leading items of one."""
         return encode_basic_key(bound)
 
     def range_of(self, prefix: object) -> tuple[bytes, bytes]:
-        """Return the bytes at which the keys with this prefix begin, and those before which they end."""
+        """Return the half-open range of encoded keys that have this prefix."""
         first = self.encode_bound(prefix)
         return first, first + END
 
     def decode(self, encoded: bytes) -> Any:
-        """Return the key that `encode` has encoded."""
+        """Decode the output of `encode`."""
         return decode_key(encoded)
 
 
 class DeclaredKeys(BasicKeys):
-    """Keys with bytes, a UUID, a datetime, a date or an enum. Their bounds must have the declared types, too."""
+    """Codec for keys with bytes, a UUID, a datetime, a date or an enum. Bounds must have the declared types too."""
 
     def __init__(self, encoding: Encoding) -> None:
-        """Raise `Mismatch` if a key cannot have this type."""
+        """Create the codec. Raise `Mismatch` if the type is not valid for keys."""
         self._has_any_length = encoding.form == "tuple"
         self._is_tuple = self._has_any_length or encoding.form == "fixed tuple"
         self._items = encoding.parts if self._is_tuple else (encoding,)
@@ -73,7 +73,7 @@ class DeclaredKeys(BasicKeys):
             super().__init__(items[0])
 
     def encode(self, key: object) -> bytes:
-        self.encoding.encode(key)  # This only checks the type.
+        self.encoding.encode(key)  # Only validates the type.
         return self.encode_bound(key)
 
     def encode_bound(self, bound: object) -> bytes:
@@ -91,7 +91,7 @@ class DeclaredKeys(BasicKeys):
             return first, first + END
         if self.encoding.text == "bytes":
             return first, end_of_prefix(first)
-        return first, first + b"\0"  # Such a key has no parts, so only it has itself as a prefix.
+        return first, first + b"\0"  # Such a key has no parts, so as a prefix it matches only itself.
 
     def decode(self, encoded: bytes) -> Any:
         key = decode_key(encoded)
@@ -100,7 +100,7 @@ class DeclaredKeys(BasicKeys):
         return tuple(self._restored_item(position, each) for position, each in self._with_positions(key))
 
     def _restored_item(self, position: int, stored: Any) -> object:
-        """Return the value for which `_stored_item` has returned `stored`."""
+        """Invert `_stored_item` for the item at `position`."""
         item = self._items[position]
         if not _has_members(item):
             return item.decode(stored) if _is_enum(item) else stored
@@ -114,12 +114,12 @@ class DeclaredKeys(BasicKeys):
 
 
 def keys_of(encoding: Encoding) -> BasicKeys:
-    """Return the conversions for keys of this type. Raises `Mismatch` if a key cannot have it."""
+    """Return the codec for keys of this type. Raise `Mismatch` if the type is not valid for keys."""
     return BasicKeys(encoding) if is_basic(encoding.text) else DeclaredKeys(encoding)
 
 
 def is_basic(text: str) -> bool:
-    """Return whether the keys of the type with this text also fit a table without a type of keys."""
+    """Return whether keys of the type described by `text` are also valid in a table without a key type."""
     return set(re.findall(r"\w+", text)) <= _BASIC_WORDS
 
 
@@ -128,19 +128,19 @@ def _is_enum(item: Encoding) -> bool:
 
 
 def _has_members(item: Encoding) -> bool:
-    """Return whether this is an enum whose values are its members, and not combinations of flags."""
+    """Return whether `item` encodes an ordinary enum, as opposed to a flag enum whose members can be combined."""
     return _is_enum(item) and not issubclass(item.kind, enum.Flag)
 
 
 def _members_of(item: Encoding) -> dict[object, enum.Enum]:
-    """Return an enum's members by what is stored for them. The result is empty for another type."""
+    """Return an enum's members by their stored values, or an empty dict for other types."""
     return {_stored_item(item, each): each for each in item.kind} if _has_members(item) else {}
 
 
 def _with_stored_values(item: Encoding) -> Encoding:
-    """Return the encoding with a text that also says what is stored for each member, if it is that of an enum.
+    """Return the encoding, with each member's stored value added to its description if the type is an enum.
 
-    So a program that has renumbered the members differs in the catalog, and is refused before it misreads a key.
+    A class that renumbers the members then differs in the catalog, and is rejected before it can misread a key.
     """
     if not _has_members(item):
         return item
@@ -153,7 +153,7 @@ def _can_be_item(item: Encoding) -> bool:
 
 
 def _stored_item(item: Encoding, value: Any) -> object:
-    """Return what `encode_key` gets for a value of this type. Raises `Mismatch` for a value of another type."""
+    """Convert a value of this type to the input for `encode_key`. Raise `Mismatch` for any other type."""
     if item.text in _NUMBERS and isinstance(value, int | float):
         return value  # Any number may be a bound, such as infinity.
     plain = item.encode(value)
@@ -163,7 +163,7 @@ def _stored_item(item: Encoding, value: Any) -> object:
         return value
     if isinstance(value, enum.Flag):
         return value.value
-    # The `value` of a member can be anything, so this takes the number or text by which Python compares it.
+    # A member's `value` can be anything, so use the number or string by which Python compares the member.
     if isinstance(value, int):
         return int.__int__(value)
     if isinstance(value, float):

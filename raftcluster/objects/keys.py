@@ -1,14 +1,14 @@
-"""Encodes the keys of tables as bytes that sort in the same order as the keys.
+"""Order-preserving encoding of table keys as bytes.
 
     number   "n", the nearest float in 8 sortable bytes, and the distance to that float in 2 bytes
-    text     "s" and its UTF-8; inside a tuple each 0x00 is followed by 0xff, and a lone 0x00 ends the text
-    bytes    "b" and the bytes; inside a tuple they are escaped and ended like a text
+    string   "s" and its UTF-8; inside a tuple each 0x00 is followed by 0xff, and a lone 0x00 ends the string
+    bytes    "b" and the bytes; inside a tuple they are escaped and terminated like a string
     UUID     "u" and its 16 bytes
-    date     "d" and the number of its day in 4 bytes
+    date     "d" and its ordinal day number in 4 bytes
     datetime "l" and the microseconds since the year 1 in 8 bytes; with a time zone "z", and the same in UTC
     tuple    "t" and its items
 
-Ints and floats share one order. The distance tells large ints apart that have the same nearest float.
+Ints and floats sort together. The distance distinguishes large ints that have the same nearest float.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -26,9 +26,9 @@ from uuid import UUID
 from raftcluster.objects.encoding import Mismatch
 
 END: Final = b"\xff"
-"""`prefix + END` sorts after all keys with that prefix, because 0xff begins no item and does not occur in UTF-8.
+"""Sentinel such that `prefix + END` sorts after all keys with that prefix: 0xff starts no item and is not UTF-8.
 
-A key that is only bytes may contain 0xff, and needs `end_of_prefix`.
+A plain bytes key may contain 0xff, so it needs `end_of_prefix` instead.
 """
 
 _FLOAT: Final = Struct(">d")
@@ -37,7 +37,7 @@ _SIGN_BIT: Final = 1 << 63
 _ALL_BITS: Final = (1 << 64) - 1
 _LARGEST_INT: Final = (1 << 64) - 1
 _DISTANCE_OFFSET: Final = 1 << 15
-"""This is added to a distance, so that a negative one is stored without a sign and sorts first."""
+"""Bias added to a distance, so that negative ones are stored unsigned and sort first."""
 _MICROSECOND: Final = timedelta(microseconds=1)
 _FIRST_INSTANT: Final = datetime.min.replace(tzinfo=UTC)
 _FIRST_WALL_TIME: Final = _FIRST_INSTANT.replace(tzinfo=None)
@@ -46,19 +46,19 @@ _ITEM: Final = re.compile(rb"n.{10}|[sb](?:[^\0]|\0\xff)*\0|u.{16}|d.{4}|[lz].{8
 
 
 def encode_key(key: object) -> bytes:
-    """Return a key of any of the types above as bytes. Raises `Mismatch` for another."""
+    """Encode a key of any supported type as bytes. Raise `Mismatch` for other types."""
     return b"b" + key if isinstance(key, bytes) else _encode(key, _encode_item)
 
 
 def encode_basic_key(key: object) -> bytes:
-    """Do the same as `encode_key`, but raise `Mismatch` for anything but a text, a number or a tuple of these."""
+    """Like `encode_key`, but raise `Mismatch` for anything except a string, a number or a tuple of these."""
     return _encode(key, _encode_basic_item)
 
 
 def decode_key(encoded: bytes) -> Any:
-    """Return the key that `encode_key` has encoded.
+    """Decode the output of `encode_key`.
 
-    A whole number comes back as an int, even if it was a float. A datetime with a time zone comes back in UTC.
+    An integral number is returned as an int, even if it was a float. A datetime with a time zone is returned in UTC.
     """
     if encoded.startswith(b"s"):
         return encoded[1:].decode()
@@ -70,7 +70,7 @@ def decode_key(encoded: bytes) -> Any:
 
 
 def end_of_prefix(encoded: bytes) -> bytes:
-    """Return the first bytes that sort after all which begin with this encoded key."""
+    """Return the smallest byte string that sorts after everything that starts with `encoded`."""
     kept = encoded.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1])
 
@@ -117,7 +117,7 @@ def _unescape(escaped: bytes) -> bytes:
 
 
 def _encode_basic_item(item: object) -> bytes:
-    """Encode a number, or a text inside a tuple."""
+    """Encode a number, or a string inside a tuple."""
     if isinstance(item, str):
         return b"s" + _escape(item.encode())
     if not isinstance(item, int | float):
@@ -126,7 +126,7 @@ def _encode_basic_item(item: object) -> bytes:
         raise Mismatch("NaN, or an int of more than 64 bits")
     nearest = float(item) + 0.0  # The addition turns -0.0 into 0.0.
     bits = int.from_bytes(_FLOAT.pack(nearest))
-    # The bits of floats sort as numbers once all are flipped for a negative float, and only the sign for another.
+    # To make floats sort bytewise, flip all bits of a negative one, and only the sign bit of any other.
     sortable = bits ^ (_ALL_BITS if bits & _SIGN_BIT else _SIGN_BIT)
     distance = item - int(nearest) if isinstance(item, int) else 0
     return b"n" + _NUMBER.pack(sortable, _DISTANCE_OFFSET + distance)

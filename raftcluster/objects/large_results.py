@@ -1,6 +1,7 @@
-"""Explains to a caller that a command was undone because its result was too large to be kept.
+"""A clearer error for a command that was undone because its result was too large to store.
 
-The cluster stores that rejection, so its text cannot change. The handle knows the method, and adds it afterwards.
+The cluster stores that rejection, so its message cannot change. The handle knows the method, and adds its name
+afterward.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ _STORED_TEXT: Final = re.compile(r"an answer of ([0-9]+) bytes")
 
 
 def explained(error: Rejected, method: str) -> Rejected:
-    """Return an error that names `method` and the remedy if `error` is about a result's size, and otherwise `error`."""
+    """If `error` is about a result's size, return one that names `method` and a remedy. Otherwise return `error`."""
     found = _STORED_TEXT.fullmatch(error.message)
     if found is None or error.code != Rejected.code:
         return error

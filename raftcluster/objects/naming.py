@@ -1,4 +1,4 @@
-"""`named`, which makes any number of replicated objects of one class."""
+"""`named`, which creates any number of replicated objects from one class."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ R = TypeVar("R", bound=Replicated)
 
 
 def named(kind: type[R], name: str) -> type[R]:
-    """Return a class that works like `kind`, but has data of its own in the cluster.
+    """Return a class that works like `kind`, but has its own data in the cluster.
 
         Visits = named(Counter, "visits")
         Sizes = named(Dict[str, int], "sizes")
 
-    The result is the same as that of `class Visits(Counter, name="visits")`, so either can replace the other. Each call
-    builds and checks a new class, so call this once and keep the result in a variable.
+    The result is equivalent to `class Visits(Counter, name="visits")`, so the two are interchangeable. Each call builds
+    and validates a new class, so call this once and keep the result in a variable.
 
     Args:
-        kind: A ready-made object, or a replicated class of the program. If that has a `version`, so has the result.
+        kind: A ready-made object, or one of the application's replicated classes. The result inherits its `version`.
         name: The name of the object's data in the cluster. It must never change.
 
     Raises:
-        Rejected: `kind` is no replicated class, or the name is invalid.
+        Rejected: `kind` is not a replicated class, or the name is invalid.
     """
     base = typing.get_origin(kind) or kind
     if not inspect.isclass(base) or not issubclass(base, Replicated):

@@ -1,4 +1,4 @@
-"""A ready-made queue of work. Its commands are replicated, so a released one never changes.
+"""A ready-made work queue. Its commands are replicated, so a released command must never change.
 
 Each item has a row in `_items` and in `_states`, and is listed in exactly one of three tables:
 
@@ -6,10 +6,11 @@ Each item has a row in `_items` and in `_states`, and is listed in exactly one o
     _taken      it is ready from a certain time on, because it is taken or delayed
     __deaths    it is a dead letter from a certain time on, because its last attempt has begun
 
-So time alone ends a delay, or makes a dead letter of an item whose taker has died. No command is needed for that.
+The passage of time alone therefore ends a delay, or turns an item whose consumer died into a dead letter. No command is
+needed.
 
-A subclass that was written for release 0.2 may have any name that `Queue` lacked then. Therefore the later private
-names begin with two underscores. The later public ones are marked as `added`, and no method calls them.
+A subclass written for release 0.2 may use any name that `Queue` did not have then. Private names added since therefore
+start with two underscores. Public ones are marked as `added`, and no method calls them.
 """
 
 from __future__ import annotations
@@ -42,27 +43,27 @@ log = logging.getLogger("raftcluster.objects")
 V = TypeVar("V")
 
 _ITEM_BYTES: Final = 15_000
-"""An item is so small that its `Delivery` fits in the result of a command."""
+"""Maximum size of an item, chosen so that its `Delivery` fits in the result of a command."""
 _RETURNED_ITEMS: Final = 100
-"""One `take` makes at most this many overdue items ready again, because all other calls wait while it runs."""
+"""Maximum number of overdue items that one `take` requeues, since it blocks all other calls while it runs."""
 _CLEARED_ITEMS: Final = 200
-"""One command of `clear` removes at most this many items, for the same reason."""
+"""Maximum number of items that one `clear` command removes, since it blocks all other calls while it runs."""
 _REASON_CHARACTERS: Final = 1_000
-"""The reason of a failure is cut to this length."""
+"""Length to which a failure reason is truncated."""
 _PAGE_LETTERS: Final = 50
-"""One read returns at most this many dead letters, so that they fit a worker's frame."""
+"""Maximum number of dead letters per read, so that they fit in a worker's frame."""
 _TIMED_OUT: Final = "not acknowledged in time"
-"""This is the reason of a dead letter whose last attempt has ended without a call of `fail`."""
+"""Reason for a dead letter whose last attempt ended without a call to `fail`."""
 _UNREADABLE: Final = "this version of the program cannot read the item"
-"""This is the reason of an attempt in which `get` has passed over the item."""
+"""Failure reason for an attempt in which `get` skipped an unreadable item."""
 _UNREADABLE_SECONDS: Final = 60.0
-"""An item that `get` has passed over is ready again after this long."""
+"""Delay before an item that `get` skipped is ready again."""
 _DELIVERED_BYTES: Final = limits.RESULT_BYTES - 100
-"""A packed item of up to this size leaves room for the rest of its `Delivery`. Only `upgrade=` makes a larger one."""
+"""Maximum packed item size that leaves room for the rest of a `Delivery`. Only `upgrade=` can exceed it."""
 
 
 class QueueFull(Rejected):
-    """`Queue.put` or `Queue.schedule` has added nothing, because the queue has as many items as `bound` allows."""
+    """`Queue.put` or `Queue.schedule` added nothing, because the queue has reached its `bound`."""
 
     code = "queue-full"
 
@@ -76,7 +77,7 @@ class Delivery(Generic[V]):
     id: int
     """The item's id, for `acknowledge`, `postpone` and `fail`."""
     attempt: int
-    """How often the item has been taken, including this time."""
+    """Number of times the item has been taken, including this one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,82 +89,83 @@ class DeadLetter(Generic[V]):
     id: int
     """The item's id, for `retry` and `discard`."""
     attempts: int
-    """How often the item has been taken."""
+    """Number of times the item was taken."""
     reason: str
-    """The reason that `fail` got in the last attempt, or else "not acknowledged in time"."""
+    """The reason passed to `fail` in the last attempt, or else "not acknowledged in time"."""
     time: float
     """The cluster time at which the last attempt ended, in seconds since the epoch."""
 
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """Where an item stands in the queue. The names of the fields are stored, so they must stay."""
+    """An item's state in the queue. The field names are stored, so they must not change."""
 
     priority: int
     attempts: int = 0
-    """How often the item has been taken."""
+    """Number of times the item has been taken."""
     returns: float | None = None
-    """The cluster time at which the item's attempt or delay ends. It is None for an item that is listed as ready."""
+    """Cluster time at which the item's attempt or delay ends, or None if the item is listed as ready."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Limit:
-    """How often an item may be taken. The names of the fields are stored, so they must stay."""
+    """An item's attempt limit. The field names are stored, so they must not change."""
 
     max_attempts: int
-    """The item gets this many attempts at first, and again from each `retry`."""
+    """Number of attempts granted initially, and again by each `retry`."""
     last_attempt: int
-    """The item is a dead letter when the attempt with this number has ended."""
+    """Number of the attempt after which the item becomes a dead letter."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
-    """An attempt that is over, so that its taker can change nothing more. The names of the fields must stay."""
+    """A finished attempt, whose consumer can no longer change the item. The field names must not change."""
 
     attempt: int
     reason: str
 
 
 class Queue(Replicated, Generic[V]):
-    """A replicated queue of work, which gives each item to one taker at a time.
+    """A replicated work queue that delivers each item to one consumer at a time.
 
         class Jobs(Queue[Job], name="jobs"): ...
 
-    A taken item comes back unless it is acknowledged in time, so it is not lost if its taker dies. Items with the
-    lowest priority number come first, and among these the oldest. An item that has used up the attempts which
-    `schedule` gave it is kept as a dead letter. `len` counts the ready, delayed and taken items, but no dead letters.
+    A taken item is redelivered unless it is acknowledged in time, so it is not lost if its consumer dies. Items are
+    delivered lowest priority number first, and oldest first within a priority. An item that exhausts the attempts
+    granted by `schedule` is kept as a dead letter. `len` counts the ready, delayed and taken items, but not dead
+    letters.
 
-    `schedule`, `fail`, `give_back`, `retry`, `discard` and `clear` raise `Rejected` with the code `not-enabled` while a
-    member of the cluster runs release 0.2.
+    `schedule`, `fail`, `give_back`, `retry`, `discard` and `clear` raise `Rejected` with the code `not-enabled` while
+    any member of the cluster runs release 0.2.
     """
 
     errors = (QueueFull,)
     _items: Table[int, V] = Table(max_bytes=_ITEM_BYTES)
-    """The items by their ids."""
+    """Items by id."""
     _states = Table(_State, key=int)
-    """The states of the items by their ids."""
+    """Item states by id."""
     _ready: Table[tuple[int, int], None] = Table()
-    """The priority and the id of each ready item, so that the first key is the next item to take."""
+    """(priority, id) of each ready item, so that the first key is the next item to take."""
     _taken: Table[tuple[float, int], None] = Table()
-    """The time of return and the id of each taken or delayed item, so that the overdue ones come first."""
+    """(time when ready, id) of each taken or delayed item, so that overdue items sort first."""
     _numbers = Table(int, key=str)
-    """Its only row, "last", is the id of the newest item."""
+    """A single row, "last", with the id of the newest item."""
     __deaths: Table[tuple[float, int], None] = Table()
-    """The end of the last attempt and the id of each item that has begun it, so that the dead letters come first."""
+    """(end of attempt, id) of each item that has started its last attempt, so that dead letters sort first."""
     __limits = Table(_Limit, key=int)
-    """The limits of those items that have one, by their ids."""
+    """Attempt limits by item id, for the items that have one."""
     __failures = Table(_Failure, key=int)
-    """The latest failure of those items that have had one, by their ids."""
+    """The latest failure by item id, for the items that have had one."""
 
     @command
     def put(self, item: V, priority: int = 0, bound: int | None = None) -> int:
-        """Add an item that is ready at once, and comes back until it is acknowledged. `schedule` has more choices.
+        """Add an item that is ready immediately and is redelivered until acknowledged. `schedule` has more options.
 
         Args:
-            item: The item, which may have up to 15,000 bytes when it is packed.
+            item: The item, at most 15,000 bytes when packed.
             priority: Items with a lower number are taken first.
-            bound: The item is refused if `len` of the queue is this or more. None sets no limit. 0 refuses every item,
-                unlike `maxsize=0` of Python's `queue.Queue`.
+            bound: Reject the item if the queue's `len` is at least this. None means no limit. 0 rejects every item,
+                unlike `maxsize=0` in Python's `queue.Queue`.
 
         Returns:
             The item's id.
@@ -185,15 +187,15 @@ class Queue(Replicated, Generic[V]):
         priority: int = 0,
         bound: int | None = None,
     ) -> int:
-        """Add an item as `put` does, with a delay or a limit of attempts.
+        """Add an item as `put` does, with a delay or an attempt limit.
 
         Args:
-            item: The item, which may have up to 15,000 bytes when it is packed.
-            delay: The item is ready after this many seconds.
-            max_attempts: The item becomes a dead letter when it was taken this many times and not acknowledged, whether
-                its takers have called `fail` or have died. None sets no limit.
+            item: The item, at most 15,000 bytes when packed.
+            delay: Seconds until the item is ready.
+            max_attempts: Number of unacknowledged deliveries after which the item becomes a dead letter, whether its
+                consumers called `fail` or died. None means no limit.
             priority: Among the ready items, those with a lower number are taken first.
-            bound: The item is refused if `len` of the queue is this or more. None sets no limit; 0 refuses every item.
+            bound: Reject the item if the queue's `len` is at least this. None means no limit; 0 rejects every item.
 
         Returns:
             The item's id.
@@ -215,14 +217,14 @@ class Queue(Replicated, Generic[V]):
         """Take the first ready item, without waiting for one.
 
         Args:
-            lifetime: The visibility timeout. The item comes back after this many seconds, unless it is acknowledged.
+            lifetime: The visibility timeout in seconds, after which the item is redelivered unless it was acknowledged.
 
         Returns:
             The delivery, or None if no item is ready.
 
         Raises:
-            Rejected: An item is ready, and `lifetime` is negative. Or the first item cannot be read, as when
-                `upgrade=` fails on it. Only `get` passes over such an item.
+            Rejected: An item is ready and `lifetime` is negative, or the first item cannot be read, for example because
+                `upgrade=` fails on it. Only `get` skips such an item.
         """
         self.__return_overdue()
         for priority, number in self._ready:
@@ -236,27 +238,27 @@ class Queue(Replicated, Generic[V]):
     def get(self, wait: float | None = None, lifetime: float = 30.0) -> Delivery[V] | None:
         """Wait until an item is ready, and take it.
 
-        The waiter is woken by the change. It goes on waiting through an election, a time without a quorum, and a
-        restart of a worker's node. A call to the cluster that is under way at the end may take until its deadline.
+        The waiter is woken when the queue changes. It keeps waiting through an election, a loss of quorum, and a
+        restart of a worker's node. A cluster call that is in flight when the wait ends may run until its own deadline.
 
-        An item that cannot be read, as when `upgrade=` fails on it, is passed over with a warning in the log. That
+        An item that cannot be read, for example because `upgrade=` fails on it, is skipped with a logged warning. That
         counts as a failed attempt, and the item is ready again after a minute.
 
-        This method is for handles. A command uses `take`, because no item can arrive while a command or read runs. If
-        `get` finds no item there, it does not wait.
+        This method is meant for handles. Commands should use `take`, because no item can arrive while a command or read
+        runs. Inside one, `get` does not wait.
 
         Args:
-            wait: The longest wait in seconds. None waits without an end.
-            lifetime: The visibility timeout. The item comes back after this many seconds, unless it is acknowledged.
+            wait: Timeout in seconds, or None to wait indefinitely.
+            lifetime: The visibility timeout in seconds, after which the item is redelivered unless it was acknowledged.
 
         Returns:
             The delivery, or None if no item became ready in time.
 
         Raises:
-            Rejected: A command or read has asked to wait without an end, and no item is ready.
-            Unavailable: There is no quorum at the end of the wait, or the handle's node or worker was closed.
-            OutcomeUnknown: An item may have been taken, and the wait has ended or the cluster has forgotten the result.
-                The item comes back after `lifetime`.
+            Rejected: A command or read asked to wait indefinitely, and no item is ready.
+            Unavailable: There is no quorum when the wait ends, or the handle's node or worker was closed.
+            OutcomeUnknown: An item may have been taken, but the wait ended or the cluster no longer has the result. The
+                item is redelivered after `lifetime`.
         """
 
         def attempt(is_repeated: bool) -> Delivery[V] | None:
@@ -276,7 +278,7 @@ class Queue(Replicated, Generic[V]):
         if isinstance(self._context, Handle):
             return self._context.lines().wait("get", seconds, self.__look, attempt)
         delivery = attempt(False)
-        # Version 0.2 may apply the same command. So only the wait that never ended there is refused.
+        # Release 0.2 may apply the same command, so reject only the wait that would never end there.
         if delivery is None and seconds == math.inf:
             text = f"a command or read cannot wait for an item of {self.name}"
             raise Rejected(text, subject=self.name, remedy="call self.take() in a command, and get() at a handle")
@@ -284,9 +286,10 @@ class Queue(Replicated, Generic[V]):
 
     @draws_one_id
     async def aget(self, wait: float | None = None, lifetime: float = 30.0) -> Delivery[V] | None:
-        """Do the same as `get`, from asyncio.
+        """Async version of `get`.
 
-        If the call is cancelled, an item that it has taken is given back, and that does not count for `max_attempts`.
+        If the call is canceled, any item that it took is given back, and the attempt does not count toward
+        `max_attempts`.
         """
 
         async def attempt(is_repeated: bool) -> Delivery[V] | None:
@@ -309,12 +312,12 @@ class Queue(Replicated, Generic[V]):
             )
 
         if not isinstance(self._context, Handle):
-            return await attempt(False)  # This raises, because a command or read cannot await.
+            return await attempt(False)  # Raises, because a command or read cannot await.
         return await self._context.lines().await_("get", _to_seconds(wait), self.__alook, attempt)
 
     @command
     def acknowledge(self, id: int) -> bool:
-        """Remove the item with this id, because its work is done. That also holds if it is a dead letter by now.
+        """Remove the item with this id because its work is done, even if it has since become a dead letter.
 
         Returns:
             True if the item was removed, and False if it was gone already.
@@ -323,16 +326,16 @@ class Queue(Replicated, Generic[V]):
 
     @command
     def postpone(self, id: int, attempt: int, lifetime: float) -> bool:
-        """Change the time at which a taken item comes back. A long job calls this to keep its item.
+        """Reset the visibility timeout of a taken item. A long-running job calls this to keep its item.
 
         Args:
             id: The `id` of the delivery.
             attempt: The `attempt` of the delivery.
-            lifetime: The item comes back this many seconds from now. 0 gives it back at once.
+            lifetime: Seconds from now until the item is redelivered. 0 gives it back immediately.
 
         Returns:
-            True if the time was changed, and False if the item is gone, is a dead letter, has been taken again, or has
-            failed in this attempt.
+            True if the timeout was changed. False if the item is gone, is a dead letter, was taken again, or has failed
+            in this attempt.
 
         Raises:
             Rejected: `lifetime` is negative.
@@ -346,17 +349,17 @@ class Queue(Replicated, Generic[V]):
     @added
     @command
     def fail(self, id: int, attempt: int, reason: str = "", *, delay: float = 0.0) -> bool:
-        """Give back a taken item whose work has failed. After its last attempt it is a dead letter at once.
+        """Give back a taken item whose work failed. After its last attempt, it becomes a dead letter immediately.
 
         Args:
             id: The `id` of the delivery.
             attempt: The `attempt` of the delivery.
             reason: What went wrong. A dead letter shows the first 1,000 characters.
-            delay: The item is ready again after this many seconds, and then has its former place among the ready ones.
+            delay: Seconds until the item is ready again. It then regains its former place among the ready items.
 
         Returns:
-            True if the failure was noted, and False if the item is gone, is a dead letter, has been taken again, or has
-            failed in this attempt already.
+            True if the failure was recorded. False if the item is gone, is a dead letter, was taken again, or has
+            already failed in this attempt.
 
         Raises:
             Rejected: `delay` is negative or infinite.
@@ -373,15 +376,17 @@ class Queue(Replicated, Generic[V]):
     @added
     @command
     def give_back(self, id: int, attempt: int) -> bool:
-        """Make a taken item ready at once, because its worker stops. This attempt does not count for `max_attempts`.
+        """Requeue a taken item immediately because its worker is stopping.
+
+        The attempt does not count toward `max_attempts`.
 
         Args:
             id: The `id` of the delivery.
             attempt: The `attempt` of the delivery.
 
         Returns:
-            True if the item is ready now, and False if it is gone, is a dead letter, has been taken again, or has
-            failed or been given back in this attempt already.
+            True if the item is now ready. False if it is gone, is a dead letter, was taken again, or has already failed
+            or been given back in this attempt.
         """
         state = self.__state_in_attempt(id, attempt)
         if state is None or state.attempts == 0:
@@ -393,13 +398,13 @@ class Queue(Replicated, Generic[V]):
     @added
     @has_twin
     def dead_letters(self) -> Iterator[DeadLetter[V]]:
-        """Iterate over the dead letters, from the oldest to the newest. The loop may `retry` or `discard` them.
+        """Iterate over the dead letters, oldest first. The loop may `retry` or `discard` them.
 
-        They are fetched page by page. Items that die after the loop has begun are left out.
+        They are fetched page by page. Items that become dead letters after the loop has started are omitted.
 
         Raises:
-            Rejected: Some items cannot be read, as when `upgrade=` fails on them. It comes after all other dead
-                letters, and names the ids.
+            Rejected: Some items cannot be read, for example because `upgrade=` fails on them. The error is raised after
+                all other dead letters have been yielded, and lists the ids.
         """
         until = self.now
         after = (0.0, 0)
@@ -415,7 +420,7 @@ class Queue(Replicated, Generic[V]):
 
     @added
     async def adead_letters(self) -> AsyncIterator[DeadLetter[V]]:
-        """Do the same as `dead_letters`, for `async for`."""
+        """Async version of `dead_letters`, for `async for`."""
         until = await self._context.aread([".time", []]) / 1000
         after = (0.0, 0)
         unreadable = []
@@ -460,10 +465,10 @@ class Queue(Replicated, Generic[V]):
     @added
     @has_twin
     def clear(self) -> None:
-        """Remove all items: the ready, delayed and taken ones, and the dead letters. No id is used again.
+        """Remove all ready, delayed and taken items, and all dead letters. Their ids are not reused.
 
         One command removes up to 200 items. A longer queue needs several, and other commands may be applied between
-        them. Items that are put meanwhile stay.
+        them. Items that are added in the meantime are kept.
         """
         last = self.__clear_some(None)
         while last is not None:
@@ -471,7 +476,7 @@ class Queue(Replicated, Generic[V]):
 
     @added
     async def aclear(self) -> None:
-        """Do the same as `clear`, from asyncio."""
+        """Async version of `clear`."""
         last = await self.__clear_some.acall(None)
         while last is not None:
             last = await self.__clear_some.acall(last)
@@ -496,7 +501,7 @@ class Queue(Replicated, Generic[V]):
     def count_ready(self) -> int:
         """Return the number of items that can be taken now.
 
-        Items whose delay or visibility timeout has ended are counted one by one, until `take` has come across them.
+        Items whose delay or visibility timeout has expired are counted one by one, until `take` requeues them.
         """
         return len(self._ready) + sum(1 for _ in self._overdue())
 
@@ -522,7 +527,7 @@ class Queue(Replicated, Generic[V]):
 
     @read
     def __outlook(self) -> tuple[int, float]:
-        """Return the fields of an `Outlook`: about how many items are ready, or else when the first one comes back."""
+        """Return the fields of an `Outlook`: roughly how many items are ready, or else the seconds until one is."""
         if ready := len(self._ready) or len(list(islice(self._overdue(), _RETURNED_ITEMS))):
             return ready, 0.0
         for returns, _ in self._taken:
@@ -530,9 +535,10 @@ class Queue(Replicated, Generic[V]):
         return 0, math.inf
 
     def __look(self) -> Outlook:
-        """Read whether a waiter should try to take an item.
+        """Check whether a waiter should try to take an item.
 
-        It polls `is_ready` if a subclass has its own, which may depend on the time, and at a node of release 0.2.
+        Falls back to polling `is_ready` if a subclass overrides it, since it may then depend on the time, or if the
+        node runs release 0.2.
         """
         if type(self).is_ready is Queue.is_ready:
             with _UnlessNodeLacksRead():
@@ -540,7 +546,7 @@ class Queue(Replicated, Generic[V]):
         return Outlook(int(self.is_ready()), POLL_SECONDS)
 
     async def __alook(self) -> Outlook:
-        """Do the same as `__look`, from asyncio."""
+        """Async version of `__look`."""
         if type(self).is_ready is Queue.is_ready:
             with _UnlessNodeLacksRead():
                 return Outlook(*await self.__outlook.acall())
@@ -549,15 +555,15 @@ class Queue(Replicated, Generic[V]):
     def __submit_give_back(
         self, delivery: Delivery[V] | int, done: Callable[[Any, RaftclusterError | None], None]
     ) -> None:
-        """Send the command that gives back a delivery which no taker has seen. `done` gets its outcome."""
-        if isinstance(delivery, int):  # This is the id of an item that was passed over, so nothing was taken.
+        """Submit the command that gives back a delivery that no consumer saw. `done` receives the outcome."""
+        if isinstance(delivery, int):  # The id of a skipped item: nothing was taken.
             done(None, None)
             return
 
         def on_outcome(result: None, error: RaftclusterError | None) -> None:
             if error is None or error.code != NOT_ENABLED:
                 return done(result, error)
-            try:  # A member runs release 0.2, so no item has a limit of attempts.
+            try:  # A member runs release 0.2, so no item has an attempt limit.
                 self.postpone.submit(done, id=delivery.id, attempt=delivery.attempt, lifetime=0.0)
             except RaftclusterError as refusal:
                 done(None, refusal)
@@ -566,7 +572,7 @@ class Queue(Replicated, Generic[V]):
 
     @command
     def __give_back(self, id: int, attempt: int) -> None:
-        """Make a taken item ready, and grant it another attempt in place of this one."""
+        """Requeue a taken item, and grant it an extra attempt to make up for this one."""
         state = self._states.get(id)
         if state is None or state.attempts != attempt:
             return
@@ -578,7 +584,7 @@ class Queue(Replicated, Generic[V]):
 
     @command
     def __take_or_pass_over(self, lifetime: float) -> Delivery[V] | int | None:
-        """Do the same as `take`. But if the first item cannot be read, let its attempt fail, and return its id."""
+        """Like `take`, but if the first item cannot be read, fail its attempt and return its id."""
         self.__return_overdue()
         for priority, number in islice(self._ready, 1):
             if not self.__is_readable(number):
@@ -590,7 +596,7 @@ class Queue(Replicated, Generic[V]):
         return self.take(lifetime)
 
     def __is_readable(self, id: int) -> bool:
-        """Return whether the stored item can be turned into a value that has the queue's type and fits a result."""
+        """Return whether the stored item can be decoded to the queue's type and fits in a result."""
         items = self._items._type
         row = self._context.get(items.to_key(id))
         assert row is not None
@@ -604,7 +610,7 @@ class Queue(Replicated, Generic[V]):
         log.warning(text, id, self.name, error, "correct upgrade= or the item's class, or acknowledge the item")
 
     def __report_unreadable(self, ids: list[int]) -> None:
-        """Raise `Rejected` if there are ids of dead letters that cannot be read."""
+        """Raise `Rejected` naming the unreadable dead letters in `ids`, if there are any."""
         if ids:
             listed = ", ".join(map(str, ids[:_PAGE_LETTERS]))
             text = f"{len(ids)} of the dead letters of {self.name} cannot be read, beginning with the ids {listed}"
@@ -613,7 +619,7 @@ class Queue(Replicated, Generic[V]):
     # ---- attempts and dead letters
 
     def __state_in_attempt(self, id: int, attempt: int) -> _State | None:
-        """Return the item's state if the taker of this attempt may still change it, and otherwise None."""
+        """Return the item's state if the consumer of this attempt may still change it, and otherwise None."""
         state = self._states.get(id)
         if state is None or state.attempts != attempt or self.__is_dead(id):
             return None
@@ -631,7 +637,7 @@ class Queue(Replicated, Generic[V]):
         return state.returns <= self.now and self.__is_last_attempt(id, state)
 
     def __reason(self, id: int, state: _State) -> str:
-        """Return why the last attempt of a dead letter has failed."""
+        """Return the reason why a dead letter's last attempt failed."""
         failure = self.__failures.get(id)
         return failure.reason if failure is not None and failure.attempt == state.attempts else _TIMED_OUT
 
@@ -642,14 +648,14 @@ class Queue(Replicated, Generic[V]):
 
     @read
     def __count_alive(self) -> int:
-        """Return the number of items that are no dead letters."""
+        """Return the number of items that are not dead letters."""
         return len(self._items) - self.__count_dead()
 
     @read
     def __dead_page(self, after: tuple[float, int], until: float) -> list[tuple[float, int, DeadLetter[V] | None]]:
-        """Return the next dead letters after the one with this time and id, as far as they have died by `until`.
+        """Return the next page of dead letters that died by `until`, following the (time, id) in `after`.
 
-        Each comes with its time and its id, and is None if its item cannot be read.
+        Each entry is (time, id, dead letter), with None for the dead letter if its item cannot be read.
         """
         last_time, last_id = after
         keys = self.__deaths.keys(start=(last_time, last_id + 1), stop=(min(until, self.now), math.inf))
@@ -683,10 +689,10 @@ class Queue(Replicated, Generic[V]):
 
     @command
     def __clear_some(self, last: int | None) -> int | None:
-        """Remove the oldest items up to the id `last`, which is the newest one if it is None.
+        """Remove the oldest items up to the id `last`, which defaults to the newest id if None.
 
         Returns:
-            That id if there may be more to remove, and otherwise None.
+            The id used as `last` if there may be more to remove, and otherwise None.
         """
         if last is None:
             last = self._numbers.get("last", 0)
@@ -696,12 +702,12 @@ class Queue(Replicated, Generic[V]):
         return last if len(ids) == _CLEARED_ITEMS else None
 
     def __return_overdue(self) -> None:
-        """List the first items as ready whose delay or visibility timeout has ended."""
+        """Requeue up to `_RETURNED_ITEMS` items whose delay or visibility timeout has expired."""
         for _, number in list(islice(self._overdue(), _RETURNED_ITEMS)):
             self._place(number, replace(self._states[number], returns=None))
 
     def _overdue(self) -> Iterator[tuple[float, int]]:
-        """Iterate over the keys in `_taken` whose time of return has come."""
+        """Iterate over the keys in `_taken` whose delay or visibility timeout has expired."""
         return self._taken.keys(stop=(self.now, math.inf))
 
     def _after(self, lifetime: float) -> float:
@@ -711,7 +717,7 @@ class Queue(Replicated, Generic[V]):
         return self.now + lifetime
 
     def _place(self, id: int, state: _State | None) -> None:
-        """Store the item's new state, and list it in the table that goes with that. None removes state and listing."""
+        """Store the item's new state and list it in the matching table. None removes both state and listing."""
         old = self._states.get(id)
         if old is not None:
             del self._states[id]
@@ -730,7 +736,7 @@ class Queue(Replicated, Generic[V]):
 
 
 class _UnlessNodeLacksRead(AbstractContextManager[None, bool]):
-    """Ends its `with` block without an error if the node does not know a read, because it runs release 0.2."""
+    """Context manager that suppresses the error from a release 0.2 node that does not know a read."""
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         return isinstance(error, Rejected) and error.code == Rejected.code
@@ -738,7 +744,7 @@ class _UnlessNodeLacksRead(AbstractContextManager[None, bool]):
 
 @contextmanager
 def _instead_of_not_enabled(error: Rejected) -> Iterator[None]:
-    """Raise `error` if a command of the `with` block is not enabled, because a member runs release 0.2."""
+    """Raise `error` instead if a command in the `with` block is not enabled because a member runs release 0.2."""
     try:
         yield
     except Rejected as refusal:
@@ -753,5 +759,5 @@ def _check_delay(delay: float) -> None:
 
 
 def _to_seconds(wait: float | None) -> float:
-    """Return the argument `wait` as a number. None and NaN mean no end."""
+    """Convert the `wait` argument to seconds. None and NaN mean infinity."""
     return math.inf if wait is None or math.isnan(wait) else wait

@@ -1,7 +1,7 @@
-"""Random numbers that are equal on all nodes.
+"""Deterministic random numbers that are the same on all nodes.
 
-Each is a hash of the cluster time and of a stored counter. The module `random` would not do, because it does not
-promise equal results in all versions of Python.
+Each number is a hash of the cluster time and a stored counter. The `random` module is unsuitable, because it does not
+guarantee the same results across Python versions.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -24,26 +24,26 @@ _FLOAT_BITS: Final = 53
 
 
 class Random:
-    """The source of random numbers that a command has as `self.random`. All nodes draw the same numbers.
+    """The random number generator available to commands as `self.random`. All nodes draw the same numbers.
 
-    The numbers can be guessed. So make a secret in the caller, and pass it to the command as an argument.
+    The numbers are predictable, so generate secrets in the caller and pass them to the command as arguments.
     """
 
     def __init__(self, rows: ObjectRows) -> None:
         self._rows = rows
 
     def random(self) -> float:
-        """Return a float with 0 <= number < 1."""
+        """Return a random float with 0 <= number < 1."""
         return (self._draw() >> (_DRAWN_BITS - _FLOAT_BITS)) / (1 << _FLOAT_BITS)
 
     def randint(self, low: int, high: int) -> int:
-        """Return a whole number with low <= number <= high. Raises `ValueError` if `high` is less than `low`."""
+        """Return an integer with low <= number <= high. Raises `ValueError` if `high` is less than `low`."""
         if high < low:
             raise ValueError(f"no number is between {low} and {high}")
         return low + self._draw() % (high - low + 1)
 
     def choice(self, items: Sequence[T]) -> T:
-        """Return one of the items. Raises `ValueError` if there is none."""
+        """Return a random element of `items`. Raises `ValueError` if it is empty."""
         return items[self.randint(0, len(items) - 1)]
 
     def _draw(self) -> int:

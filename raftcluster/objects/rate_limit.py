@@ -1,4 +1,4 @@
-"""A ready-made rate limit. Its commands are replicated, so a released one never changes."""
+"""A ready-made rate limiter. Its commands are replicated, so a released command must never change."""
 
 from __future__ import annotations
 
@@ -11,40 +11,40 @@ from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 
 _BUCKETS: Final = 60
-"""A window has 60 buckets. All counts in a bucket expire together."""
+"""Number of buckets per window. All counts in a bucket expire together."""
 
 
 class RateExceeded(Rejected):
-    """`RateLimit.take` has counted nothing, because the count would exceed the limit."""
+    """`RateLimit.take` counted nothing, because the count would exceed the limit."""
 
     code = "rate-exceeded"
 
 
 class RateLimit(Replicated):
-    """A replicated rate limit with a sliding window for each key.
+    """A replicated rate limiter with a sliding window for each key.
 
         class Recipients(RateLimit, name="recipients"): ...
 
-    All nodes together never take more than `limit` in any span of `seconds`. What was taken counts for `seconds`, and
-    for up to a sixtieth longer. A key uses no storage once all its counts have expired.
+    Across all nodes, no more than `limit` units are taken in any span of `seconds`. A unit counts against the limit for
+    `seconds`, plus up to a sixtieth of that. A key uses no storage once all its counts have expired.
     """
 
     errors = (RateExceeded,)
     _windows = Table(list[tuple[float, int]], key=str)
-    """The buckets of each key, sorted. A bucket is the cluster time at which it expires, and its count."""
+    """The sorted buckets of each key, as (cluster time of expiry, count)."""
 
     @command
     def take(self, key: str, count: int = 1, *, limit: int, seconds: float) -> int:
-        """Count `count` against the limit of `key`, if this many are left.
+        """Take `count` units from the allowance of `key`, if that many are left.
 
         Args:
-            key: Whose limit it is, such as the name of a user.
-            count: How many to take. 0 only asks how many are left.
-            limit: The most that the key may take within one window.
+            key: What the limit applies to, such as a user name.
+            count: Number of units to take. 0 only queries how many are left.
+            limit: Maximum number of units that the key may take within one window.
             seconds: The length of the window.
 
         Returns:
-            How many are left afterwards.
+            The number of units left afterward.
 
         Raises:
             RateExceeded: Fewer than `count` were left. Nothing was counted.
@@ -66,15 +66,15 @@ class RateLimit(Replicated):
 
     @read
     def used(self, key: str) -> int:
-        """Return how many `key` has taken within its present window."""
+        """Return the number of units that `key` has taken within its current window."""
         return sum(self._window(key).values())
 
     @command
     def reset(self, key: str) -> None:
-        """Forget what `key` has taken."""
+        """Reset the usage of `key` to zero."""
         self._windows.delete(key)
 
     def _window(self, key: str) -> dict[float, int]:
-        """Return the counts of the key's buckets that have not expired, by the times at which they will."""
+        """Return the counts of the key's unexpired buckets, by expiry time."""
         now = self.now
         return {expiry: count for expiry, count in self._windows.get(key, ()) if expiry > now}

@@ -21,29 +21,31 @@ from raftcluster.objects.twins import twin_of
 
 
 class Replicated:
-    """The base of a class whose tables are the same on every node.
+    """Base class for objects whose tables are the same on every node.
 
-    A subclass declares its state with `Table`, and has methods with `@command` or `@read`:
+    A subclass declares its state with `Table`, and marks its methods with `@command` or `@read`:
 
         class Limits(Replicated, name="limits"): ...
 
-    `name` identifies the object's data in the cluster, so it must never change. A class without a name is only a base
-    for others. When a command or the type of a table changes, add `version=2` and use a `Migration`. A class that
-    cannot be replicated raises `Rejected` where it is defined.
+    `name` identifies the object's data in the cluster, so it must never change. A class without a name can only serve
+    as a base class. When a command or the type of a table changes, add `version=2` and use a `Migration`. A class that
+    cannot be replicated raises `Rejected` when it is defined.
 
-    A next version that gives up data must say so: `dropped=["table", "table.field"]` lists what the former version had,
-    by the stored names. A subclass of `Dict` or `Queue` whose type of items has changed takes `upgrade={1: function}`,
-    as a `Table` does, and names a field of its items as `"items.field"`.
+    A new version that discards data must declare it: `dropped=["table", "table.field"]` lists the previous version's
+    tables and fields by their stored names. A subclass of `Dict` or `Queue` whose item type has changed accepts
+    `upgrade={1: function}`, as a `Table` does, and refers to a field of its items as `"items.field"`.
 
-    `Limits()` is the state machine, which a node gets in `machines=`. `Limits(node)` and `Limits(worker)` are handles,
-    at which any thread may call the methods and read the tables. For asyncio, each command and read of a handle has a
-    twin with an `a` in front: `await limits.atake(...)`. Type checkers know it only as `limits.take.acall(...)`.
+    `Limits()` is the state machine, which you pass to a node in `machines=`. `Limits(node)` and `Limits(worker)` are
+    handles, through which any thread may call the methods and read the tables. For asyncio, each command and read of a
+    handle has a twin prefixed with `a`: `await limits.atake(...)`. Type checkers know it only as
+    `limits.take.acall(...)`.
     """
 
     errors: ClassVar[Sequence[type[Rejected]]] = ()
-    """The subclasses of `Rejected` that the methods raise. Each needs a `code` of its own.
+    """The subclasses of `Rejected` that the methods raise. Each needs its own `code`.
 
-    A caller gets a listed error in its own class, with message, subject and remedy, but without other attributes.
+    Callers receive a listed error as an instance of its class, with message, subject and remedy, but no other
+    attributes.
     """
 
     # `name` and `schema` are not marked `ClassVar`, because pyright would then not accept this as a `StateMachine`.
@@ -54,11 +56,11 @@ class Replicated:
     tables: Sequence[str] = TABLES
     """The names under which the node stores the object's data. They are not your `Table`s, and you do not set them."""
     _has_methods = True
-    """Each command begins with the name of its method, so that a request id answers for no other."""
+    """Each command starts with its method's name, so that a request id never matches another method."""
     _takes_batches = True
-    """A command of three items is a batch, which the node hides until its feature is enabled."""
+    """A three-item command is a batch, which the node hides until the batch feature is enabled."""
     __upgrades__: ClassVar[Upgrades] = {}
-    """The `upgrade=` of the class. A subclass inherits it, as it does that of a table."""
+    """The `upgrade=` of the class. Subclasses inherit it, as they inherit a table's."""
     _definition: ClassVar[Definition]
     _context: Context
 
@@ -86,14 +88,14 @@ class Replicated:
         consistency: Consistency = "linearizable",
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
-        """Make a handle, or without a host the state machine.
+        """Create a handle or, without a host, the state machine.
 
         Args:
             host: The `Node` or `Worker` to which the handle sends its calls.
-            consistency: What the handle's reads see. With `"linearizable"` they see every command that has returned
-                anywhere. With `"local"` they see what this node has applied, at once and also without a quorum. With a
-                number they see a state that is at most this many seconds old.
-            deadline: The longest time in seconds for which each call waits.
+            consistency: What the handle's reads see. With `"linearizable"` they see every command that has returned on
+                any node. With `"local"` they see what this node has applied, immediately and even without a quorum.
+                With a number they see a state that is at most that many seconds old.
+            deadline: Timeout for each call, in seconds.
 
         Raises:
             Rejected: The class has no name, or an argument is invalid.
@@ -106,12 +108,12 @@ class Replicated:
 
     @property
     def now(self) -> float:
-        """The cluster time in seconds since the epoch. It never goes back, and a command sees the same on all nodes."""
+        """Cluster time in seconds since the epoch. It never decreases, and in a command it is equal on all nodes."""
         return self._context.time / 1000
 
     @property
     def random(self) -> Random:
-        """A source of random numbers that are equal on all nodes. Outside a command it raises `Rejected`."""
+        """A random number generator that yields the same numbers on all nodes. Raises `Rejected` outside a command."""
         return Random(self._context.writable("random"))
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
@@ -119,11 +121,11 @@ class Replicated:
         return self._for_operation(tables, time)(command, tables, time)
 
     def _for_operation(self, tables: Tables, time: int) -> Apply:
-        """Return an `apply` for the commands of one operation, which does their common work only once."""
+        """Return an `apply` function for the commands of one operation, which does their shared setup only once."""
         return self._definition.for_operation(tables, time)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Do nothing. Expired rows are removed by commands of the leader, which works in an idle cluster, too."""
+        """Do nothing. The leader removes expired rows with commands, which also works in an idle cluster."""
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
         """Raise an exception if a stored row is damaged. `Node.verify` calls this for each row."""
@@ -134,7 +136,7 @@ class Replicated:
         def __getattr__(self, name: str) -> Any:
             if isinstance(self.__dict__.get("_context"), Handle) and not hasattr(type(self), name):
                 return twin_of(self, name)
-            # This raises the usual error. A command must fail as in version 0.2, and a property with its own mistake.
+            # Raise the usual error. A command must fail as in release 0.2, and a property with its own error.
             return object.__getattribute__(self, name)
 
         def __setattr__(self, name: str, value: Any) -> None:

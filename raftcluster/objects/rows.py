@@ -1,6 +1,6 @@
-"""The stored format of a replicated object: the rows of all its tables, their expiry, their number and their changes.
+"""Storage format of a replicated object: the rows of all its tables, with their expiry, counts and changes.
 
-All `Table`s of an object share four stored tables. Each has a prefix there, which is its name and 0x00.
+All `Table`s of an object share four stored tables, in which each has a prefix: its name followed by 0x00.
 
     table     key                        value
     rows      prefix + key               the `HEAD` of the row, and its packed value
@@ -10,10 +10,11 @@ All `Table`s of an object share four stored tables. Each has a prefix there, whi
               ".catalog"                 the `catalog.Catalog`
               ".draws"                   the counter of `random_numbers`
 
-Times are milliseconds of cluster time. A row that has expired is hidden until a sweep removes it.
+Times are milliseconds of cluster time. An expired row is hidden until a sweep removes it.
 
-The due time of a row is the time at which a sweep looks at it. It is never after the row's expiry. It stays as it is
-when the expiry is extended, so that renewing a `ttl` costs one write. The sweep then finds the row alive, and moves it.
+The due time of a row is the time at which a sweep examines it. It is never later than the row's expiry. It is left
+unchanged when the expiry is extended, so that renewing a `ttl` costs only one write. The sweep then finds the row still
+alive, and reschedules it.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -34,13 +35,13 @@ from raftcluster.machine import Tables
 from raftcluster.objects.keys import decode_key
 
 OBJECT_CHANGES: Final = 10_000
-"""This many changes of a watched table are kept for readers that trail. All nodes must agree on it."""
+"""Maximum number of changes retained per watched table for lagging readers. Must be the same on all nodes."""
 OBJECT_CHANGE_BYTES: Final = 16 * MIB
-"""The kept changes of a watched table may together be this large. All nodes must agree on it."""
+"""Maximum total size of a watched table's retained changes. Must be the same on all nodes."""
 OBJECT_SWEEP_ROWS: Final = 1_000
-"""One command removes this many expired rows, which takes some milliseconds. All nodes must agree on it."""
+"""Maximum rows per sweep command, so that it takes only milliseconds. Must be the same on all nodes."""
 OBJECT_PAGE_BYTES: Final = 1 * MIB
-"""A page ends with the row that reaches this size, so that it fits a worker's frame."""
+"""Size at which a page ends, so that it fits in a worker's frame. The row that reaches it is included."""
 
 
 ROWS: Final = "rows"
@@ -50,17 +51,17 @@ FACTS: Final = "facts"
 TABLES: Final = (ROWS, EXPIRY, CHANGES, FACTS)
 
 HEAD: Final = Struct(">QIQ")
-"""A row begins with its expiry (0 for never), the version of the class that has written it, and its due time."""
+"""Row header: the expiry (0 for never), the class version that wrote the row, and the due time."""
 VALUE_IN_ROW: Final = slice(HEAD.size, None)
 AFTER_LASTING_ROWS: Final = NUMBER.pack(1)
-"""Exactly the rows that never expire sort before these bytes. Comparing costs less than unpacking the head."""
+"""A row sorts before these bytes if and only if it never expires. Cheaper to test than unpacking `HEAD`."""
 KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
-"""The most bytes of a prefix and a key together. The rest is needed for the due time in the table `expiry`."""
+"""Maximum combined size of a prefix and a key, leaving room for the due time in the `expiry` table."""
 
 Page = tuple[list[tuple[bytes, bytes]], bytes | None]
-"""Some rows with their keys, and the `start` of the next page, or its `stop` in a backward scan.
+"""A list of (key, row) pairs, and the `start` of the next page, or its `stop` in a backward scan.
 
-That key is None after the last page.
+The second item is None on the last page.
 """
 
 _NEVER: Final = bytes(NUMBER.size)
@@ -71,25 +72,25 @@ _NO_COUNTS: Final = bytes(_COUNTS.size)
 
 
 class _Counts(NamedTuple):
-    """The numbers that are kept for one table."""
+    """The counters stored for one table."""
 
     rows: int
-    """The number of rows, including those that have expired and are not removed yet."""
+    """The number of rows, including expired ones that have not been removed yet."""
     first_change: int
-    """The number of the oldest change that is kept. It is 0 until the table is watched."""
+    """The number of the oldest retained change, or 0 if the table has never been watched."""
     last_change: int
     """The number of the newest change."""
     change_bytes: int
-    """The size of all changes that are kept."""
+    """The total size of the retained changes."""
 
 
 def table_prefix(name: str) -> bytes:
-    """Return the bytes with which the stored keys of the table `name` begin."""
+    """Return the prefix of the stored keys of the table `name`."""
     return name.encode() + b"\0"
 
 
 class ObjectRows:
-    """The rows of one object at one cluster time, during an operation or a read. Only one thread uses it."""
+    """The rows of one object at one cluster time, during an operation or a read. Not thread-safe."""
 
     __slots__ = ("_unwatched", "tables", "time")
 
@@ -97,8 +98,8 @@ class ObjectRows:
         self.tables: Tables = tables
         """The stored tables. In a read they are only `ReadTables`, and the methods that write must not be called."""
         self.time = time
+        # Prefixes of tables known to be unwatched, where replacing a row does not affect the counts.
         self._unwatched: set[bytes] = set()
-        """The tables with these prefixes are known not to be watched, so replacing a row leaves their counts alone."""
 
     # ---- reading
 
@@ -108,27 +109,27 @@ class ObjectRows:
         return None if row is None or (row >= AFTER_LASTING_ROWS and self.has_expired(row)) else row
 
     def has_expired(self, row: bytes) -> bool:
-        """Return whether this stored row is hidden by now."""
+        """Return whether the stored row has expired."""
         expiry: int = HEAD.unpack_from(row)[0]
         return 0 < expiry <= self.time
 
     def page(self, start: bytes, stop: bytes, limit: int) -> Page:
         """Return one page of the rows with start <= key < stop.
 
-        It looks at up to `limit` rows, or fewer if they are large, and leaves out those that have expired. So a page
-        may be empty although it is not the last.
+        Scans up to `limit` rows, or fewer if they are large, and omits expired ones. A page may therefore be empty even
+        though it is not the last.
         """
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
         rows, last_key = self._to_page(self.tables.scan(ROWS, start, stop, limit), limit)
         return rows, None if last_key is None else last_key + b"\0"
 
     def page_back(self, start: bytes, stop: bytes, limit: int) -> Page:
-        """Do the same as `page` from the end of the range, so that the last row comes first."""
+        """Like `page`, but scan backward from the end of the range, so that the last row comes first."""
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
         return self._to_page(scan_back(self.tables, ROWS, start, stop, limit), limit)
 
     def _to_page(self, found: list[tuple[bytes, bytes]], limit: int) -> Page:
-        """Return the live rows of a scan that fit a page, and the last key that was looked at unless none follows."""
+        """Return the live rows of a scan that fit in a page, and the last key examined (None if no more follow)."""
         rows = _cut_to_page(found)
         alive = []
         for key, row in rows:
@@ -141,7 +142,7 @@ class ObjectRows:
         return alive, last_key
 
     def count(self, prefix: bytes) -> int:
-        """Return the number of a table's rows that have not expired. It reads only the rows that are due."""
+        """Return the number of a table's unexpired rows. Reads only the rows whose due time has passed."""
         total = self._counts(prefix).rows
         start = b""
         while due := self.due(limits.SCAN_ROWS, start):
@@ -176,9 +177,9 @@ class ObjectRows:
     # ---- writing
 
     def write(self, prefix: bytes, key: bytes, row: bytes | None) -> None:
-        """Store the row under `key`, which begins with `prefix`, or remove the key if `row` is None.
+        """Store the row under `key`, which starts with `prefix`, or delete the key if `row` is None.
 
-        It also updates the table's due times, counts and changes.
+        Also updates the table's due times, counts and changes.
         """
         tables = self.tables
         old_row = tables.get(ROWS, key)
@@ -200,7 +201,7 @@ class ObjectRows:
             self._move_due_time(key, old_due, new_due)
         if old_row and row and prefix in self._unwatched:
             return
-        # Many writes come here, so the counts are unpacked without making a `_Counts`.
+        # Hot path: unpack the counts without creating a `_Counts`.
         rows, first_change, last_change, change_bytes = _COUNTS.unpack(tables.get(FACTS, prefix) or _NO_COUNTS)
         if first_change:  # The table is watched.
             last_change += 1
@@ -222,7 +223,7 @@ class ObjectRows:
     def _keep_change(self, prefix: bytes, change: bytes, first: int, last: int, size: int) -> tuple[int, int]:
         """Store a change under the number `last`, and drop the oldest changes that exceed the limits.
 
-        `first` is the number of the oldest change, and `size` the size of all. Their new values are returned.
+        `first` is the number of the oldest change, and `size` the total size of all changes. Returns their new values.
         """
         self.tables.put(CHANGES, prefix + NUMBER.pack(last), change)
         size += len(change)
@@ -234,7 +235,7 @@ class ObjectRows:
         return first, size
 
     def watch(self, prefix: bytes) -> int:
-        """Keep the table's changes from now on, and return the number of its last change."""
+        """Start recording the table's changes, and return the number of its last change."""
         self._unwatched.discard(prefix)
         counts = self._counts(prefix)
         self.tables.put(FACTS, prefix, _COUNTS.pack(*counts._replace(first_change=counts.first_change or 1)))
@@ -274,7 +275,7 @@ class ObjectRows:
 
 
 def inspect_row(table: str, key: bytes, value: bytes) -> None:
-    """Raise an exception for a stored row that does not have this module's format, as `Inspectable` asks."""
+    """Raise an exception if a stored row is not in this module's format, as `Inspectable` requires."""
     if table == ROWS:
         decode_key(key[key.index(0) + 1 :])
         unpack(value[HEAD.size :])
@@ -289,7 +290,7 @@ def inspect_row(table: str, key: bytes, value: bytes) -> None:
 
 
 class _UndoableTables:
-    """Tables that remember what each write has replaced, so that `undo` can restore it."""
+    """Wrapper around `Tables` that keeps an undo log of its writes."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
@@ -334,7 +335,7 @@ def _with_due_time(row: bytes, due: bytes) -> bytes:
 
 
 def _cut_to_page(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Return the first rows, up to and including the one with which they reach the size of a page."""
+    """Return the leading rows, up to and including the one that reaches `OBJECT_PAGE_BYTES`."""
     size = 0
     for number, (key, row) in enumerate(rows, 1):
         size += len(key) + len(row)

@@ -1,6 +1,6 @@
-"""Refuses a next version of a replicated class that would lose stored data without saying so, or could not read it.
+"""Checks that reject a new class version that cannot read the stored data, or drops data without declaring it.
 
-A node checks this when it opens, because the change cannot be undone. The checks change nothing that is replicated.
+A node runs them when it opens, because the switch cannot be undone. They change no replicated state.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -23,7 +23,7 @@ from raftcluster.objects.type_changes import Fault, faults, table_types
 
 
 def check_readable(old: Definition, new: Definition) -> None:
-    """Raise `Rejected` if the new class of a migration cannot decode values of the old one, whatever is stored."""
+    """Raise `Rejected` if a migration's new class cannot decode the old one's types, regardless of stored data."""
     tables = _by_stored_name(new)
     for name, signature in _table_signatures(old.signatures).items():
         if name in tables:
@@ -34,24 +34,24 @@ def check_readable(old: Definition, new: Definition) -> None:
 
 
 def check_lossless(old: Definition, new: Definition) -> None:
-    """Raise `Rejected` if the new class would misread what the old one can store, or lose it without saying so."""
+    """Raise `Rejected` if the new class would misread or silently drop anything the old one can store."""
     for name, signature in _table_signatures(old.signatures).items():
         for error in _losses(new, name, signature, old.version) + _misreadings(new, name, signature, old.version):
             raise error
 
 
 def check_first_start(versions: Mapping[int, Definition], node: str, tables: ReadTables) -> None:
-    """Check the latest version of a class against the earlier ones, unless it has run on this data already.
+    """Check the latest version of a class against the earlier ones, unless it has already run on this data.
 
-    So a cluster that has migrated opens as before, and so does a host that joins it without any data.
+    A cluster that has already migrated therefore opens as before, as does a host that joins it without any data.
 
     Args:
-        versions: The program's definitions of one object by version. A migration has two.
+        versions: The application's definitions of one object, by version. A migration has two.
         node: The id of this node.
         tables: The object's stored tables.
 
     Raises:
-        Rejected: The latest version would lose data without saying so, or could not read it.
+        Rejected: The latest version cannot read the stored data, or would drop data without declaring it.
     """
     new = versions[max(versions)]
     catalog = Catalog.read(tables)
@@ -65,7 +65,7 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
         check_lossless(versions[min(versions)], new)
     for version, signatures in sorted(earlier.items()):
         for name, signature in _table_signatures(signatures).items():
-            # What versions before the last one had in addition was given up when that one took over.
+            # Anything that only older versions had was already dropped when the last earlier version took over.
             losses = _losses(new, name, signature, version) if version == max(earlier) else []
             if losses and any(_versions_of_rows(tables, name)):
                 raise losses[0]
@@ -95,7 +95,7 @@ def _losses(new: Definition, name: str, signature: str, version: int) -> list[Re
 
 
 def _can_read_keys(old: str, table: TableType) -> bool:
-    """Return whether the table takes all keys of the type with the text `old`, and stores them in the same bytes."""
+    """Return whether the table accepts all keys of the type described by `old`, and encodes them identically."""
     if is_basic(table.key.text) and not is_basic(old):
         return False
     return table.key is ANY or not faults(old, table.key)
@@ -153,7 +153,7 @@ def _table_signatures(signatures: Signatures) -> Signatures:
 
 
 def _versions_of_rows(tables: ReadTables, name: str) -> Iterator[int]:
-    """Yield the version of the class that has written each row of a table."""
+    """Yield, for each row of a table, the class version that wrote it."""
     start = table_prefix(name)
     stop = start + END
     while rows := tables.scan(ROWS, start, stop, limits.SCAN_ROWS):

@@ -1,8 +1,8 @@
-"""Protects the calls that cross the switch from one version of a class to the next.
+"""Protection for calls that straddle the switch from one version of a class to the next.
 
-Take a class with a table of `Price` records. In version 1 a price is in euros. In version 2 it is in cents, and
-`upgrade=` converts the rows. The switch is one entry of the log. The `screening` judges a command by the version that
-runs when the command is sent, so two things can still go wrong:
+Consider a class with a table of `Price` records. In version 1 a price is in euros. In version 2 it is in cents, and
+`upgrade=` converts the rows. The switch is a single log entry. `screening` checks a command against the version that is
+running when the command is sent, so two things can still go wrong:
 
     a caller of version 1         the log
     calls raise_price, id 7  -->  entry 40: version 1 applies it, and returns 5 euros. The answer is lost.
@@ -10,13 +10,13 @@ runs when the command is sent, so two things can still go wrong:
                               |   entry 41: the switch
                               '-> entry 42: version 2 would store 6 cents.                                  (1)
     restarts with version 2,
-    and repeats the id 7     -->  It would get the result of entry 40, and take that for 5 cents.           (2)
+    and retries the id 7     -->  It would get the result of entry 40, and read it as 5 cents.              (2)
 
-1. `next_objection` finds out beforehand that version 2 would refuse this caller. `pinned` then ties the command to
-   version 1, so that it changes nothing after the switch: see `consensus.pins`. Either version may run a command to
-   which there is no objection.
-2. `with_result_check` withholds a result if `upgrade=` lies between the version that has made it and the version of the
-   caller. The caller gets `NotRepeatable`, which says that the command was applied.
+1. `next_objection` determines in advance that version 2 would reject this caller. `pinned` then ties the command to
+   version 1, so that it is a no-op after the switch: see `consensus.pins`. A command with no such objection may run
+   under either version.
+2. `with_result_check` withholds a result if an `upgrade=` lies between the version that produced it and the caller's
+   version. The caller gets `NotRepeatable`, which reports that the command was applied.
 """
 
 from __future__ import annotations
@@ -35,18 +35,19 @@ from raftcluster.objects.fit import Misfit
 
 
 def without_effect(command: Value) -> Value:
-    """Return a command for the same method that changes nothing in any release.
+    """Return a command for the same method that is a no-op in every release.
 
-    A call loses its arguments, and is refused for that. A batch loses its calls, which its caller then sends singly.
+    A call is stripped of its arguments, and is therefore rejected. A batch is stripped of its calls, which the caller
+    then sends individually.
     """
     name = method_of(command)
     return batch_command(name, []) if is_batch(command) else [name, None]
 
 
 class SwitchGuard:
-    """Prepares the calls and batches of one object. Any thread may call it.
+    """Guards the calls and batches of one object against a version switch. Thread-safe.
 
-    In all methods, `caller` has the packed `MethodTypes` of the caller's method, or is None if it has sent none.
+    In all methods, `caller` is the packed `MethodTypes` of the caller's method, or None if the caller sent none.
     """
 
     def __init__(
@@ -55,14 +56,14 @@ class SwitchGuard:
         running: Callable[[], int | None],
         is_before_switch: Callable[[int, bytes], bool | None],
     ) -> None:
-        """Take the arguments of `Screening`, and `Runtime.is_before_switch` for this object."""
+        """Create the guard from the arguments of `Screening`, and `Runtime.is_before_switch` for this object."""
         self._oldest = versions[min(versions)]
         self._latest = versions[max(versions)]
         self._running = running
         self._is_before_switch = is_before_switch
 
     def next_objection(self, command: Value, caller: bytes | None) -> str:
-        """Return why the latest version would refuse a command whose arguments have their notes, or an empty text."""
+        """Return why the latest version would reject the command, or "". The arguments must still have notes."""
         latest = self._latest
         name = method_of(command)
         if caller is not None and (objection := latest.objection_to(name, caller)):
@@ -78,7 +79,7 @@ class SwitchGuard:
         return ""
 
     def pinned(self, proposal: Proposal, objection: str) -> Proposal:
-        """Return a proposal that only the old version runs. After the switch it is refused with `objection`."""
+        """Return a proposal that only the old version runs. After the switch it is rejected with `objection`."""
         command = proposal.command
         version = self._oldest.version
 
@@ -90,13 +91,13 @@ class SwitchGuard:
         return proposal._replace(command=PinnedCommand(command, version, without_effect(command)), callback=on_result)
 
     def with_result_check(self, proposal: Proposal, definition: Definition, caller: bytes | None) -> Proposal:
-        """Return a proposal whose caller gets no result that it would misread. `definition` is the running version."""
+        """Wrap the proposal to withhold a result that its caller would misread. `definition` is the running version."""
         request_id = proposal.id
         name = method_of(proposal.command)
         if request_id is None or name not in definition.returned_tables:
             return proposal
         if caller is None and self._oldest is not self._latest:
-            return proposal  # A worker of release 0.3 does not say which of the two versions it has.
+            return proposal  # A release 0.3 worker does not report which of the two versions it has.
         caller_types = unpack_types(caller or definition.types[name])
         last_old_version = self._last_converted(name, definition, caller_types.tables)
         if not last_old_version:
@@ -106,7 +107,7 @@ class SwitchGuard:
             if error is None and _has_values(proposal.command, result):
                 is_old_result = self._is_before_switch(last_old_version, request_id)
                 if is_old_result is None and (self._running() or 0) <= last_old_version:
-                    is_old_result = True  # The switch is yet to come.
+                    is_old_result = True  # The switch has not happened yet.
                 is_old_caller = caller_types.version <= last_old_version
                 if is_old_result is not None and is_old_result != is_old_caller:
                     result = None

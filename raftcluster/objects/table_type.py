@@ -1,4 +1,4 @@
-"""Converts the keys and values of one table to the stored keys and rows of the module `rows`, and back.
+"""Conversion of one table's keys and values to and from the stored format of the `rows` module.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -24,14 +24,14 @@ class _Upgrade(NamedTuple):
     """One change of the type of a table's values."""
 
     last_version: int
-    """The last version of the class that has written the old type."""
+    """The last class version that wrote the old type."""
     convert: Callable[[Any], Any]
     old: Encoding
     """The encoding of the old type, which `convert` takes."""
 
 
 class TableType:
-    """The types of one table. Its conversions raise `Rejected` for a key or value that does not have them."""
+    """The key and value types of one table. Conversions raise `Rejected` for a key or value of the wrong type."""
 
     def __init__(
         self,
@@ -44,9 +44,9 @@ class TableType:
         scope: Scope,
         label: str,
     ) -> None:
-        """Find the encodings for the arguments of a `Table`, in this `version` of its class.
+        """Build the encodings for the arguments of a `Table` in the given `version` of its class.
 
-        `name` is the one under which the table is stored. `label` stands for the table in the paths of `dropped=`.
+        `name` is the table's stored name. `label` identifies the table in `dropped=` paths.
 
         Raises:
             Mismatch: A type cannot be encoded, or an upgrade is invalid.
@@ -66,21 +66,21 @@ class TableType:
         self.converted = max(upgrades, default=0)
         """The last version of the class whose rows an upgrade converts, or 0."""
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
-        """The types in which rows are decoded."""
+        """The types into which rows are decoded."""
+        # Types of stored values that need no conversion.
         self._scalars = frozenset[type]() if upgrades else self._value.scalars
-        """A stored value of one of these types needs no conversion."""
         self.scalar = next((each for each in self._scalars if self._value is encoding_of(each, scope)), None)
-        """If all values have one scalar type, and no upgrade converts them, this is that type. Otherwise it is None."""
+        """The value type if it is a single scalar type and the table has no upgrades. Otherwise None."""
         self.lasting_head = HEAD.pack(0, version, 0)
-        """A row that never expires begins with these bytes."""
+        """The header of a row that never expires."""
         self.text_key_prefix = self.prefix + encode_key("")
-        """The stored form of an ASCII key is these bytes and the key."""
+        """The prefix that turns an ASCII key into its stored form."""
         self.longest_text_key = KEY_BYTES - len(self.text_key_prefix) if self.key.text in ("Any", "str") else -1
-        """An ASCII key of up to this length needs no further check. It is -1 if every key needs one."""
+        """Maximum length of an ASCII key that needs no further validation, or -1 if all keys need it."""
         self.max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         history = "".join(f", after version {each.last_version} from {each.old.text}" for each in self._upgrades)
         self.text = f"Table[{self.key.text}, {self._value.text}] of {self.max_bytes} bytes{history}"
-        """The table's types as the catalog stores and compares them."""
+        """The signature string that the catalog stores and compares."""
 
     @property
     def key(self) -> Encoding:
@@ -88,11 +88,11 @@ class TableType:
         return self._keys.encoding
 
     def reader_of(self, version: int) -> Encoding:
-        """Return the encoding that decodes the rows which this version of the class has written, before any upgrade."""
+        """Return the encoding that decodes rows written by this class version, before any upgrade."""
         return next((each.old for each in self._upgrades if version <= each.last_version), self._value)
 
     def to_key(self, key: object) -> bytes:
-        """Return the stored key, which begins with the table's prefix."""
+        """Encode a key in its stored form, which starts with the table's prefix."""
         if type(key) is str and len(key) <= self.longest_text_key and key.isascii():
             return self.text_key_prefix + key.encode()
         try:
@@ -105,16 +105,16 @@ class TableType:
         return encoded
 
     def from_key(self, stored: bytes) -> Any:
-        """Return the key for which `to_key` has returned `stored`."""
+        """Convert a stored key back to the application's key. The inverse of `to_key`."""
         try:
             return self._keys.decode(stored[len(self.prefix) :])
         except Mismatch as error:
             raise self._rejected(f"a stored key of {self.name}: {error}", "upgrade this program") from None
 
     def to_range(self, prefix: object, start: object, stop: object) -> tuple[bytes, bytes]:
-        """Return the stored key at which a range begins, and the one before which it ends.
+        """Return the half-open range of stored keys that the arguments select.
 
-        The arguments are those of `BoundTable.items`. Each may be None, or only the beginning of a tuple.
+        The arguments are those of `BoundTable.items`. Each may be None, or just the leading items of a tuple.
         """
         try:
             lowest, beyond = (b"", END) if prefix is None or prefix == "" else self._keys.range_of(prefix)
@@ -136,7 +136,7 @@ class TableType:
         return HEAD.pack(expiry, self._version, expiry) + packed
 
     def from_row(self, row: bytes) -> Any:
-        """Return the value of a stored row, converted by all upgrades since the version that has written it."""
+        """Return the value of a stored row, converted by all upgrades since the version that wrote it."""
         plain = unpack(row[VALUE_IN_ROW])
         if type(plain) in self._scalars:
             return plain
@@ -154,7 +154,7 @@ class TableType:
         return value
 
     def _unreadable(self, row: bytes, error: Mismatch) -> Rejected:
-        """Return the error for a row that does not have the type which this table expects of its version."""
+        """Return the error for a row whose value does not match the type expected for the row's version."""
         _, row_version, _ = HEAD.unpack_from(row)
         if row_version < self._version:
             remedy = f"in the next version of the class, give the table upgrade={{{row_version}: function}}"

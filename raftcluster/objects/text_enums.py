@@ -1,8 +1,9 @@
-"""Finds the classes that use an enum whose members are texts, such as a `StrEnum`.
+"""Detection of classes that use an enum with string members, such as a `StrEnum`.
 
-Release 0.2 encodes such a member, but cannot decode it, and so rejects a command that takes or reads one. All nodes
-must give a command the same result. So such a class announces `TEXT_ENUMS` beside its commands and tables, and its
-commands go on failing in the same way until the catalog has enabled that. Reads and handles decode them at once.
+Release 0.2 can encode such a member but not decode it, so it rejects any command that receives or reads one. All nodes
+must produce the same result for a command. Such a class therefore announces `TEXT_ENUMS` along with its commands and
+tables, and its commands keep failing in the same way until the catalog enables it. Reads and handles decode these enums
+right away.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -18,7 +19,7 @@ from raftcluster.objects.encoding import Encoding
 
 TEXT_ENUMS: Final = ".text-enums"
 TEXT_ENUMS_SIGNATURE: Final = "of raftcluster 0.3"
-"""The catalog has this text for `TEXT_ENUMS`. A program that lacks it shows both in its refusal to start."""
+"""The catalog's signature for `TEXT_ENUMS`. A node that lacks it prints both when it refuses to start."""
 
 
 def has_text_enum(encodings: Iterable[Encoding]) -> bool:
@@ -29,8 +30,9 @@ def has_text_enum(encodings: Iterable[Encoding]) -> bool:
 
 
 def _is_text_enum(kind: object) -> bool:
-    """Return whether this is an enum whose members can be indexed, which also those of bytes or tuples can.
+    """Return whether `kind` is an enum with subscriptable members: strings, but also bytes or tuples.
 
-    Release 0.2 looks members up with `kind.__getitem__`, which then is the members' method and not that of the enum.
+    Release 0.2 looks members up with `kind.__getitem__`, which then resolves to the members' method instead of the
+    enum's.
     """
     return isinstance(kind, enum.EnumType) and not inspect.ismethod(kind.__getitem__)

@@ -1,4 +1,4 @@
-"""The spelling for asyncio: a method's twin has its name with an `a` in front, as everywhere in the library."""
+"""Asyncio twins of methods. As everywhere in the library, a twin's name is the method's, prefixed with `a`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def twin_of(handle: object, name: str) -> Any:
-    """Return the twin called `name` of one of the handle's commands or reads. Otherwise raise `AttributeError`."""
+    """Return the asyncio twin `name` of one of the handle's commands or reads, or raise `AttributeError`."""
     kind = type(handle)
     text = f"{kind.__name__!r} object has no attribute {name!r}"
     found = getattr(kind, name[1:], None) if name.startswith("a") else None
@@ -23,7 +23,7 @@ def twin_of(handle: object, name: str) -> Any:
 
 
 def has_twin(method: F) -> F:
-    """Mark a plain method that has a twin. Its `acall`, which only commands and reads have, then names the twin."""
+    """Mark a plain method as having an asyncio twin, so that a mistaken `acall` raises an error that names it."""
     name = method.__name__
 
     def acall(*_: object, **__: object) -> NoReturn:

@@ -1,6 +1,7 @@
-"""Compares the type with which values were stored with the type that is to read them, at any depth.
+"""Recursive comparison of the type with which values were stored and the type that will read them.
 
-The old type is given as its `Encoding.text`. The catalog keeps that text, so the program need not have the old class.
+The old type is given as its `Encoding.text`. The catalog stores that string, so the application does not need the old
+class.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -29,34 +30,34 @@ _READERS: Final = {
     "set": ("list", "tuple", "set", "frozenset"),
     "frozenset": ("list", "tuple", "set", "frozenset"),
 }
-"""Maps each kind of collection to those that keep all of its items. A set would lose order and repetitions."""
+"""Maps each collection type to the types that can read it losslessly. A set loses order and duplicates."""
 
 
 class Fault(NamedTuple):
-    """One place at which the new type does not give back what the old one has stored."""
+    """A place where the new type does not faithfully read what the old type stored."""
 
     kind: Literal["unreadable", "dropped", "varying"]
-    """Whether a value cannot be decoded, a stored field is left out, or a new field has no constant default."""
+    """Respectively: a value cannot be decoded, a stored field is lost, or a new field has no constant default."""
     fields: tuple[str, ...] = ()
-    """The stored names of the fields that lead to the place. Collections, dicts and unions add no name."""
+    """The path to the fault, as stored field names. Collections, dicts and unions add no name."""
 
 
 def faults(old: str, new: Encoding) -> list[Fault]:
-    """Return the faults of reading with `new` what the type `old` has stored. A harmless change has none."""
+    """Return the faults that arise when `new` reads values stored as `old`. A harmless change has none."""
     if old == new.text:
         return []
     return [fault for option in _split(old, " | ") for fault in _faults_of_option(option, new)]
 
 
 def table_types(signature: str) -> tuple[str, str]:
-    """Return the texts of the types of keys and values, from a table's `TableType.text`."""
+    """Return the descriptions of the key type and the value type in a table's `TableType.text`."""
     table = _split(signature, " of ")[0]
     key, *value = _split(table.removeprefix("Table[").removesuffix("]"), ", ")
     return key, ", ".join(value)
 
 
 def _faults_of_option(old: str, new: Encoding) -> list[Fault]:
-    """Compare a type that is no union with that option of `new` which reads it best."""
+    """Compare a non-union type with the member of `new` that reads it best."""
     found = [_compare(old, option) for option in _options(new)]
     return min(found, key=lambda each: (Fault("unreadable") in each, len(each)))
 
@@ -69,7 +70,7 @@ def _options(encoding: Encoding) -> list[Encoding]:
 
 
 def _compare(old: str, new: Encoding) -> list[Fault]:
-    """Compare two types that are no unions, except that `new` may be a literal with several choices."""
+    """Compare two non-union types. As an exception, `new` may be a literal with several choices."""
     if old in _split(new.text, " | ") or _is_scalar_of(old, new):
         return []
     if old.startswith("{") and new.fields is not None:
@@ -91,14 +92,14 @@ def _compare(old: str, new: Encoding) -> list[Fault]:
 
 
 def _is_scalar_of(old: str, new: Encoding) -> bool:
-    """Return whether `old` is a scalar or a literal whose values `new` gives back as they are."""
+    """Return whether `old` is a scalar or a literal whose values `new` reads unchanged."""
     if new is ANY:
         return old in _LITERALS or any(re.fullmatch(pattern, old) for pattern in _LITERALS.values())
     return new.text in _LITERALS and re.fullmatch(_LITERALS[new.text], old) is not None
 
 
 def _readers_of_items(kind: str, arguments: list[str], new: Encoding) -> tuple[Encoding, ...]:
-    """Return the encodings with which `new` reads the arguments of an old container, or none if it cannot read it."""
+    """Return the encodings with which `new` reads an old container's type arguments, or () if it cannot."""
     if kind == "dict":
         return new.parts if new.form == "dict" else ()
     is_fixed = kind == "tuple" and arguments[-1] != "..."

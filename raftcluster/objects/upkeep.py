@@ -1,4 +1,4 @@
-"""The background work for a node's replicated objects: it announces their classes, and removes expired rows."""
+"""Background work for a node's replicated objects: announcing their classes and removing expired rows."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from raftcluster.objects.rows import ObjectRows
 from raftcluster.objects.screening import Screening
 
 OBJECT_UPKEEP_SECONDS: Final = 0.25
-"""A leader looks for expired rows at this interval, and every node at the catalogs that still lack an announcement."""
+"""Interval at which the leader checks for expired rows, and every node polls the catalogs that are incomplete."""
 SETTLED_SECONDS: Final = 10.0
-"""A node reads complete catalogs at this interval, and whenever the members may have changed."""
+"""Interval at which a node rereads complete catalogs. It also does so whenever membership may have changed."""
 
 log = logging.getLogger("raftcluster.objects")
 
 ReadMembers = Callable[[Consistency], tuple[dict[str, str], int]]
-"""A function that returns the members' names by their ids, and the revision of the members' table."""
+"""A function that returns the member names by id, and the revision of the member table."""
 
 
 class ObjectUpkeep(Background):
-    """The thread `raftcluster-objects`. It runs only if the program has a replicated object."""
+    """The background thread `raftcluster-objects`. It runs only if the application has a replicated object."""
 
     def __init__(
         self,
@@ -39,18 +39,18 @@ class ObjectUpkeep(Background):
         members: ReadMembers,
         is_leader: Callable[[], bool],
     ) -> None:
-        """Prepare the thread, which `start` starts.
+        """Set up the thread without starting it. `start` does that.
 
         Args:
             host: The node's runtime.
-            definitions: The program's definitions by the name of the object, and then by version of its class.
-            schemas: A function that returns the schemas of the state machines that run now, by name.
-            members: A function that reads the cluster's members.
-            is_leader: A function that returns whether this node leads.
+            definitions: The application's definitions, by object name and then by class version.
+            schemas: Returns the schemas of the currently running state machines, by name.
+            members: Reads the cluster's members.
+            is_leader: Returns whether this node is the leader.
         """
         super().__init__("objects", is_needed=bool(definitions))
+        # Set if membership may have changed since the last step.
         self._members_changed = threading.Event()
-        """This is set if the members may have changed since the last step."""
         self._announce_at = 0.0
         self._woken_at = time.monotonic()
         self._host = host
@@ -58,25 +58,25 @@ class ObjectUpkeep(Background):
         self._schemas = schemas
         self._members = members
         self._is_leader = is_leader
+        # Screenings by object name. A host without a log needs none.
         self._screenings: dict[str, Screening] = {}
-        """The screening of each object by its name. A host that has no log needs none."""
+        # Objects whose running version had not been announced by every member when their catalog was last read.
         self._incomplete: set[str] = set()
-        """When the catalogs of these objects were last read, a member had not announced the running version."""
         host.on_apply("cluster", self._on_cluster_command)
 
     def announce(self) -> bool:
-        """Update each catalog that does not show this program's class or the present members.
+        """Update each catalog that does not reflect this node's class or the current members.
 
         Returns:
-            False if that has failed for an object, and must be tried again.
+            False if the update failed for some object and must be retried.
         """
         return self._for_each_object(self._announce)
 
     def announce_migrations(self) -> bool:
-        """Do as `announce` does, but only for the objects that are yet to change to another version of their class.
+        """Like `announce`, but only for the objects that have yet to switch to another version of their class.
 
-        A node reports its migrations only after this has succeeded. So when one takes effect, the catalog has the new
-        class of every member, and the commands that are under way meet the same rules on all nodes.
+        A node reports its migrations only after this has succeeded. When a migration takes effect, the catalog
+        therefore has every member's new class, and in-flight commands are subject to the same rules on all nodes.
         """
 
         def announce_if_migrating(name: str) -> None:
@@ -86,7 +86,7 @@ class ObjectUpkeep(Background):
         return self._for_each_object(announce_if_migrating)
 
     def _sweep_all(self) -> None:
-        """If this node leads, have the cluster remove the rows that have expired."""
+        """If this node is the leader, propose commands that remove the expired rows."""
         self._for_each_object(self._sweep)
 
     def _step(self) -> float:
@@ -107,25 +107,25 @@ class ObjectUpkeep(Background):
         self.wake()
 
     def _running(self) -> list[str]:
-        """Return the names of the objects that run now.
+        """Return the names of the objects that are currently running.
 
-        An object does not run while a migration is yet to add it, nor after one has removed it or has replaced it by
-        another kind of state machine.
+        An object is not running before a migration adds it, or after a migration removes it or replaces it with another
+        kind of state machine.
         """
         schemas = self._schemas()
         return [name for name, versions in self._definitions.items() if schemas.get(name) in versions]
 
     def _running_version(self, name: str) -> int | None:
-        """Return the schema of the state machine that runs under this name now, or None if there is none."""
+        """Return the schema of the state machine currently running under `name`, or None if there is none."""
         return self._schemas().get(name)
 
     def _note(self, name: str, catalog: Catalog) -> None:
-        """Show the catalog to the object's screening, which then need not hold a command in order to read it."""
+        """Pass the catalog to the object's screening, so that it need not hold a command just to read it."""
         if name in self._screenings:
             self._screenings[name].note(catalog)
 
     def _for_each_object(self, work: Callable[[str], None]) -> bool:
-        """Call `work` with the name of each running object, and return whether all calls have succeeded."""
+        """Call `work` with the name of each running object, and return whether all calls succeeded."""
         is_done = True
         for name in self._running():
             try:
@@ -136,10 +136,10 @@ class ObjectUpkeep(Background):
         return is_done
 
     def _announce(self, name: str, *, defers_to_leader: bool = False) -> None:
-        """Update the catalog if it does not show this program's class or the present members.
+        """Update the catalog if it does not reflect this node's class or the current members.
 
-        With `defers_to_leader`, a follower does not announce a mere change of the members. If all did, each node would
-        rewrite each catalog once for every member.
+        With `defers_to_leader`, a follower does not announce a mere membership change. If all nodes did, each would
+        rewrite every catalog once per member.
         """
         catalog = self._host.query(name, lambda tables, _: Catalog.read(tables))
         self._note(name, catalog)
@@ -151,7 +151,7 @@ class ObjectUpkeep(Background):
         if catalog.announced.get(self._host.id) == versions:
             if defers_to_leader and not self._is_leader():
                 return
-            members, _ = self._members("local")  # That is enough to see that nothing has changed, as is usual.
+            members, _ = self._members("local")  # A local read suffices for the usual case of no change.
             if catalog.members == members:
                 return
         members, revision = self._members("linearizable")

@@ -1,4 +1,4 @@
-"""Iterators over the changes of a table, which wait for the next change."""
+"""Blocking and async iterators over the changes of a table."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ V = TypeVar("V")
 
 @dataclass(frozen=True, slots=True)
 class Change(Generic[K, V]):
-    """One write to a table, as a watch yields it."""
+    """One write to a table, as yielded by a watch."""
 
     number: int
-    """The position among the table's changes, which is equal on all nodes. `watch(since=number)` continues after it."""
+    """Sequence number among the table's changes, the same on all nodes. `watch(since=number)` resumes after it."""
     key: K
     """The key of the row."""
     value: V | None
@@ -29,10 +29,10 @@ class Change(Generic[K, V]):
 
 
 class WatchedKeys:
-    """The keys of a table whose changes a watch yields, which are those that begin with a prefix.
+    """Filter and decoder for a watch, which selects the changes of the keys with a given prefix.
 
-    Changes are selected at the reader, and not in the node. So the stream of a worker always knows how far it has come,
-    and continues from there after a restart of the node, however long ago a key with the prefix has changed.
+    Filtering happens in the reader rather than in the node. That way a worker's stream always knows its position, and
+    can resume from it after a node restart, no matter how long ago a key with the prefix last changed.
     """
 
     def __init__(self, table_type: TableType, prefix: object) -> None:
@@ -40,7 +40,7 @@ class WatchedKeys:
         self._first, self._end = table_type.to_range(prefix, None, None)
 
     def decode(self, item: Value) -> Change[Any, Any] | None:
-        """Return the change that a `ChangeCursor` has read, or None if its key does not have the prefix."""
+        """Decode a change read by a `ChangeCursor`. Return None if its key lacks the prefix."""
         stored_key = self._type.prefix + item["key"]
         if not self._first <= stored_key < self._end:
             return None
@@ -50,14 +50,14 @@ class WatchedKeys:
 
 
 class Watch(Generic[K, V]):
-    """An iterator that yields each `Change` of a table, and waits for the next one. `BoundTable.watch` returns it.
+    """An iterator that yields each `Change` of a table, blocking until the next. Returned by `BoundTable.watch`.
 
-    It ends when it is closed, when its `with` block is left, or when its node closes. The watch of a worker continues
-    after a restart of the node.
+    It stops when it is closed, when its `with` block exits, or when its node closes. A worker's watch resumes after a
+    restart of the node.
 
-    From a table's first watch on, the cluster keeps its last 10,000 changes, up to 16 MiB. If the next change that the
-    watch needs is no longer kept, the iteration raises `FellBehind`. Then open another watch without `since`, and
-    afterwards read the whole table.
+    Once a table has been watched, the cluster retains its last 10,000 changes, up to 16 MiB. If the next change that
+    the watch needs is no longer retained, the iteration raises `FellBehind`. In that case, open a new watch without
+    `since`, and then read the whole table.
     """
 
     def __init__(self, watched: WatchedKeys, items: Iteration[Value]) -> None:
@@ -79,14 +79,14 @@ class Watch(Generic[K, V]):
         self.close()
 
     def close(self) -> None:
-        """End the iteration, even while it waits in another thread."""
+        """Stop the iteration, even if it is blocked in another thread."""
         self._items.close()
 
 
 class AsyncWatch(Generic[K, V]):
-    """A `Watch` for `async with` and `async for`. `BoundTable.awatch` returns it.
+    """A `Watch` for `async with` and `async for`. Returned by `BoundTable.awatch`.
 
-    It begins to watch when its `async with` block is entered, or else at the first step of the iteration.
+    It starts watching when its `async with` block is entered, or else on the first iteration.
     """
 
     def __init__(self, watched: WatchedKeys, begin: Callable[[], Awaitable[AsyncIteration[Value]]]) -> None:
@@ -112,13 +112,13 @@ class AsyncWatch(Generic[K, V]):
         self.close()
 
     def close(self) -> None:
-        """End the iteration, even while it waits in another task."""
+        """Stop the iteration, even if it is waiting in another task."""
         self._is_closed = True
         if self._items is not None:
             self._items.close()
 
     async def _begin_once(self) -> AsyncIteration[Value]:
-        """Begin to watch unless that has been done, and return the iterator over the encoded changes."""
+        """Start watching unless already started, and return the iterator over the encoded changes."""
         if self._items is None:
             self._items = await self._begin()
             if self._is_closed:
