@@ -1,8 +1,8 @@
-"""The configuration, `node.config`: values by key, with revisions, history, schemas and large values.
+"""The replicated configuration, `node.config`: a key-value store with revisions, history, schemas and large values.
 
-Begin with `machine`, which has the tables and the commands. It uses `rules` for keys and errors, `schema` to validate
-values, and `blobs` to store large ones. `change_chain` verifies the history. DESIGN.md has the reasons.
+Start with `machine`, which defines the tables and commands. It uses `rules` for keys and errors, `schema` to validate
+values, and `blobs` to store large ones. `change_chain` verifies the history. DESIGN.md explains the rationale.
 
-`api` is what a program calls. It is helped by `history`, `uploads`, `typed_settings`, `registration`, `local_keys`
-and `reconciler`.
+`api` is what applications call. It builds on `history`, `uploads`, `typed_settings`, `registration`, `local_keys` and
+`reconciler`.
 """

@@ -1,6 +1,6 @@
-"""The configuration's API, which programs reach as `node.config`.
+"""The configuration API, available to applications as `node.config`.
 
-The docstring of `Config` explains keys and errors.
+See `Config` for keys and errors.
 """
 
 from __future__ import annotations
@@ -70,24 +70,24 @@ from raftcluster.machine import ReadTables
 
 
 class Config:
-    """The cluster's configuration, which programs reach as `node.config`.
+    """The cluster's configuration, available as `node.config`.
 
-    A key consists of segments that are joined by `/`. A value is None, a bool, int, float, str or bytes, or a list or
-    dict of these. Every change gets the cluster's next revision, and is kept with its author, node, time and reason.
+    A key consists of segments joined by `/`. A value is None, a bool, int, float, str or bytes, or a list or dict of
+    these. Every change is assigned the cluster's next revision, and is recorded with its author, node, time and reason.
     There are three kinds of keys:
 
-    * `a/b` is a key of the cluster, and has the same value on every node.
-    * `nodes/mx2/a/b` is an override: it is the value of `a/b` on the node mx2. All nodes keep it.
+    * `a/b` is a cluster-wide key, with the same value on every node.
+    * `nodes/mx2/a/b` is an override: the value of `a/b` on the node mx2. All nodes store it.
     * `local/a/b` belongs to one node, and is never replicated. It is set through `node.config.local`.
 
-    Every change may raise `Unavailable` if it was not made, `OutcomeUnknown` if it may have been made, and `Rejected`
-    if it can never be made in this form. The subclasses of `Rejected` are in `raftcluster.config.rules`. A large value
-    is uploaded in parts first, and becomes visible as a whole, with the change.
+    Any change may raise `Unavailable` if it was not made, `OutcomeUnknown` if it may have been made, and `Rejected` if
+    it can never be made in this form. The subclasses of `Rejected` are in `raftcluster.config.rules`. A large value is
+    first uploaded in parts, and becomes visible atomically with the change.
 
-    A read with the argument `consistency` is as current as that says: see `Consistency`. It raises `Unavailable` if it
-    cannot be. Other reads see what this node has applied.
+    Reads that accept `consistency` are as fresh as it specifies (see `Consistency`), and raise `Unavailable` if that is
+    not possible. Other reads see what this node has applied.
 
-    Any thread may call the methods, but not a callback on the node's tick thread, because they wait.
+    The methods may be called from any thread, but they block, so not from a callback on the node's tick thread.
     """
 
     def __init__(
@@ -99,22 +99,22 @@ class Config:
     ) -> None:
         """Build the API for one node.
 
-        `local` stores the keys below `local/`, and `close` closes it. `members()` maps members' ids to names.
-        Large values are uploaded at the pace of the `peers`.
+        `local` stores the keys below `local/`, and is closed by `close`. `members()` maps member ids to names. `peers`
+        is used to throttle the upload of large values.
         """
         self._host = host
         self._members = members
         self._peers = peers or Peers()
         self._rows = local
-        # The calls of workers use these three, too.
+        # Calls from workers use these three as well.
         self._register_schema = partial(register_schema, host)
         self._read_values = partial(read_values, host)
         self._read_changed = partial(read_changed, host)
         self._typed = TypedSettings(self._register_schema, self._read_values)
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
         self._reconciler = ConfigReconciler(host.name, self._read_changed, partial(report, host), confirm)
-        self.worker_problems = WorkerProblems(self._on_worker_progress)  # The call `config.problem` fills this.
-        self._is_repetition = partial(is_repetition, host)  # The shared files and the sockets ask this, too.
+        self.worker_problems = WorkerProblems(self._on_worker_progress)  # Fed by the `config.problem` call.
+        self._is_repetition = partial(is_repetition, host)  # Also used by the shared files and the sockets.
         self.local = LocalConfig(local)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
@@ -136,12 +136,12 @@ class Config:
         Args:
             key: The key to set.
             value: Its new value.
-            node: The name of a node. If it is given, the value is an override that applies only there.
-            reason: Why the change is made, for the history.
-            author: Who makes the change, for the history.
-            expect_revision: If it is given, the key must be at this revision. 0 means that it must not be set.
-            deadline: The longest wait in seconds. By default it is 2, and one more for each 128 KiB that is set.
-                Except in a worker, that default leaves out the upload of a large value, as long as it advances.
+            node: The name of a node. If given, the value is an override that applies only on that node.
+            reason: The reason for the change, recorded in the history.
+            author: The author of the change, recorded in the history.
+            expect_revision: If given, the key must be at this revision. 0 means that it must not be set.
+            deadline: Timeout in seconds. The default is 2, plus 1 for every 128 KiB that is set. Except in a worker,
+                the upload of a large value does not count against the default as long as it makes progress.
 
         Returns:
             The revision of this change.
@@ -168,7 +168,7 @@ class Config:
         expect_revision: int | None = None,
         deadline: float | None = None,
     ) -> int:
-        """Remove a key, or with `node` the override of that node. The key's history remains.
+        """Remove a key or, if `node` is given, that node's override. The key's history is kept.
 
         The other arguments are those of `set`.
 
@@ -196,10 +196,10 @@ class Config:
         author: str = "",
         deadline: float | None = None,
     ) -> int:
-        """Make several changes at once if all conditions hold, and otherwise none of them.
+        """Make several changes atomically if all conditions hold, and otherwise none of them.
 
-        There may be 1,000 conditions and 1,000 changes, whose values have at most 4 MiB together. `reason`, `author`
-        and `deadline` are as for `set`.
+        A transaction may have up to 1,000 conditions and 1,000 changes, with values of at most 4 MiB in total.
+        `reason`, `author` and `deadline` are as for `set`.
 
         Args:
             conditions: Each is `(key, "revision", revision)` or `(key, "value", value)`. The revision is that of the
@@ -220,7 +220,7 @@ class Config:
         end = started + (default_deadline(sum(map(len, packed.values()))) if deadline is None else deadline)
         upload = Upload(self._host, self._peers, math.inf if deadline is None else end)
         check_note(author, reason)
-        conditions = list(conditions)  # An iterator would be empty in the second round.
+        conditions = list(conditions)  # An iterator would be exhausted on a retry.
         while True:
             try:
                 compared = self._compared(conditions)
@@ -235,14 +235,14 @@ class Config:
             except Rejected:
                 if not self._is_repetition():
                     raise
-                # An empty transaction gets the first result, and can change nothing.
+                # This is a retry. An empty transaction fetches the original result and cannot change anything.
                 compared = []
                 sent = []
             command = ["transact", compared, sent, author, reason, self._host.name]
             try:
                 return int(self._host.propose(NAME, command, deadline=_time_left(end)))
             except Rejected as error:
-                # A large value is missing if its last reference was removed meanwhile. It is then uploaded again.
+                # A large value goes missing if its last reference was removed meanwhile. Loop to upload it again.
                 if error.code != BlobMissing.code:
                     raise by_code(error, KINDS) from error
 
@@ -256,7 +256,7 @@ class Config:
         return self._members is None or name in self._members().values()
 
     def _compared(self, conditions: Sequence[Sequence[Value]]) -> list[list[Value]]:
-        """Return the conditions as they are proposed. A large value is compared here, and replaced by its revision."""
+        """Return the conditions to propose. A large value is compared here and replaced by a revision check."""
         compared: list[list[Value]] = []
         for condition in conditions:
             match condition:
@@ -278,26 +278,26 @@ class Config:
         return compared
 
     def register(self, prefix: str, model: type, *, version: int = 1, deadline: float = 10.0) -> int:
-        """Give the keys below a prefix a type, whose fields they are.
+        """Register a type whose fields are the keys below a prefix.
 
-        From then on, all nodes check the values' kinds, ranges, lengths and patterns. Validators, and strings that
-        are parsed, such as dates, are checked only by the processes that have registered the type, and only for their
-        own changes. A warning in the log names the fields with such strings.
+        From then on, all nodes validate the values' types, ranges, lengths and patterns. Validators and parsed strings,
+        such as dates, are checked only by the processes that registered the type, and only for their own changes. A
+        logged warning names the fields with such strings.
 
         Args:
             prefix: The part of the keys before their last `/`.
             model: A msgspec struct or a pydantic model.
-            version: It must rise when a field is added, is dropped, or accepts other values. The highest version is
-                in force, so that nodes can be upgraded one by one. A dropped field that is set keeps its value for the
-                processes that still have it. To go back to a lower version, see `unregister`.
-            deadline: The longest wait in seconds.
+            version: Must be increased when a field is added or dropped, or accepts different values. The highest
+                version takes effect, so that nodes can be upgraded one by one. A dropped field that is set keeps its
+                value for the processes that still have the field. To go back to a lower version, see `unregister`.
+            deadline: Timeout in seconds.
 
         Returns:
-            The version that is in force.
+            The version in effect.
 
         Raises:
-            InvalidValue: The type is recursive, the present values do not fit it, or the same version was registered
-                with another type.
+            InvalidValue: The type is recursive, the current values do not fit it, or the same version was registered
+                with a different type.
         """
         try:
             return self._typed.register(prefix, model, version, deadline)
@@ -307,17 +307,18 @@ class Config:
     aregister = twin(register)
 
     def unregister(self, prefix: str, *, deadline: float = 10.0) -> int:
-        """Let the next `register` for a prefix take effect, even with a lower version than the one in force.
+        """Let the next `register` for a prefix take effect, even if its version is lower than the current one.
 
-        Call this when all hosts have gone back to an earlier release of your program. The values stay. Until the next
-        `register`, the present type goes on checking new values, and `schemas` lists it with the version 0.
+        Call this once all hosts have been downgraded to an earlier release of your application. The values are kept.
+        Until the next `register`, the current type continues to validate new values, and `schemas` lists it with
+        version 0.
 
         Args:
             prefix: The prefix for which the type was registered.
-            deadline: The longest wait in seconds.
+            deadline: Timeout in seconds.
 
         Returns:
-            The version that was in force, or 0 if the type was unregistered already.
+            The version that was in effect, or 0 if the type was already unregistered.
 
         Raises:
             Rejected: No type was ever registered for `prefix`, or another process has just changed its type.
@@ -342,35 +343,35 @@ class Config:
     aload = twin(load)
 
     def schemas(self, *, consistency: Consistency = "local") -> list[Schema]:
-        """Return the schemas of all registered types, in the order of their prefixes."""
+        """Return the schemas of all registered types, sorted by prefix."""
         stored = self._host.query(NAME, lambda tables, _: read_schemas(tables), consistency=consistency)
         return [each._replace(version=version_of(each)) for each in stored]
 
     aschemas = twin(schemas)
 
     def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
-        """Have a function called with the values below a prefix, now and after each change of them.
+        """Register a callback that receives the values below a prefix, now and whenever they change.
 
-        The function runs on a thread of this node, and may get the same values twice. If it raises, all nodes see the
-        error in `reports`, and it is called again after a second and then at growing intervals.
+        The callback runs on a thread of this node, and may receive the same values twice. If it raises, all nodes see
+        the error in `reports`, and it is retried after a second and then with increasing backoff.
 
-        The first call waits up to 5 seconds for a quorum. Without one, it gets the values that this node has, which may
-        be old.
+        The first call waits up to 5 seconds for a quorum. Without one, it receives this node's values, which may be
+        stale.
 
         Args:
-            prefix: The beginning of the keys.
-            apply: It is called as `apply(values, revision)`, with the values that apply on this node.
-            lifetime: If it is given, the function is also called after this many seconds without a change.
-            needs_quorum: If this is set, the first call waits for a quorum however long that takes.
+            prefix: The key prefix.
+            apply: Called as `apply(values, revision)`, with the values in effect on this node.
+            lifetime: If given, the callback is also called after this many seconds without a change.
+            needs_quorum: If true, the first call waits for a quorum indefinitely.
         """
         check_not_async("apply", apply)
         self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
-        """Return how far each member that uses `apply` has got: its revision, and its problem if it has one.
+        """Return the progress of each member that uses `apply`: its revision, and its problem if it has one.
 
-        If only its workers use `apply`, a member has the newest revision that one of them has applied. While some of
-        them fail, it has the revision and the problem of the one that trails most.
+        If only a member's workers use `apply`, its report has the newest revision that any of them has applied. While
+        some of them are failing, it has the revision and problem of the one that lags furthest.
         """
         found = self._host.query(NAME, lambda tables, _: read_reports(tables), consistency=consistency)
         if not found or self._members is None:
@@ -381,21 +382,21 @@ class Config:
     areports = twin(reports)
 
     def troubles(self) -> dict[str, str]:
-        """Return this node's alarm about a function of `apply` that fails, as a text by its code.
+        """Return this node's alarm about failing `apply` callbacks, as a dict from alarm code to message.
 
-        The functions of the node's workers count, too. The result is usually empty.
+        Callbacks in the node's workers are included. The result is usually empty.
         """
         problems = "; ".join(self._reconciler.problems() + self.worker_problems.texts(time.monotonic()))
         remedy = "correct the value or fix the cause; the node tries again by itself"
         return {"config": f"the configuration is not applied: {problems} ({remedy})"} if problems else {}
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
-        """Return the latest changes of the configuration, newest first.
+        """Return the latest configuration changes, newest first.
 
         Args:
-            prefix: Only the changes of keys that begin with this are returned.
-            limit: The number of changes to return. There may be more, because a revision is never cut in two.
-            before: If it is given, only the changes of earlier revisions are returned.
+            prefix: Return only changes to keys with this prefix.
+            limit: The number of changes to return. The result may have more, because a revision is never split.
+            before: If given, return only changes from earlier revisions.
         """
         limit = to_count(limit, "limit")
         return history.list_changes(self._host, prefix, limit, before)
@@ -403,25 +404,24 @@ class Config:
     alog = twin(log)
 
     def verify(self) -> Proof:
-        """Verify the chain of hashes over this node's history of the configuration.
+        """Verify the hash chain over this node's configuration history.
 
         Returns:
-            A `Proof`, which names what is damaged, if anything is. Its `digest` is the same on every node that is at
-                the same revision.
+            A `Proof`, which identifies any damage. Its `digest` is the same on all nodes that are at the same revision.
         """
         return history.verify(self._host)
 
     averify = twin(verify)
 
     def revision_at(self, moment: float) -> int:
-        """Return the revision that was the newest one at a given time.
+        """Return the revision that was current at a given time.
 
         Args:
             moment: The cluster time, in seconds since 1970.
 
         Raises:
-            Forgotten: The changes of that time are no longer listed.
-            Rejected: `moment` is no valid time.
+            Forgotten: The changes from that time are no longer listed.
+            Rejected: `moment` is not a valid time.
         """
         if not 0 <= moment < core_limits.TIME_MS / 1000:
             raise Rejected(f"{moment!r:.40} is no time", subject="time", remedy="seconds since 1970")
@@ -431,7 +431,7 @@ class Config:
     arevision_at = twin(revision_at)
 
     def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
-        """Return the versions that the keys which begin with `prefix` had at `revision`, by their keys.
+        """Return the version that each key with `prefix` had at `revision`, as a dict by key.
 
         Raises:
             Forgotten: One of these versions is no longer kept.
@@ -445,8 +445,8 @@ class Config:
 
         Args:
             first: One revision.
-            second: The other revision. By default it is the newest.
-            prefix: Only the keys that begin with this are compared.
+            second: The other revision. Defaults to the newest.
+            prefix: Compare only keys with this prefix.
 
         Raises:
             Forgotten: One of the versions is no longer kept.
@@ -465,9 +465,9 @@ class Config:
         author: str = "",
         deadline: float | None = None,
     ) -> int:
-        """Put all keys that begin with `prefix` back as they were at `revision`. This is a new change.
+        """Restore all keys with `prefix` to their state at `revision`. The rollback is recorded as a new change.
 
-        Without a prefix, the links to the help desk stay as they are.
+        Without a prefix, help desk links are left unchanged.
 
         `reason`, `author` and `deadline` are as for `set`.
 
@@ -475,8 +475,8 @@ class Config:
             The revision of this change, or 0 if nothing differs.
 
         Raises:
-            RevisionMismatch: One of the keys was changed meanwhile. Nothing is rolled back then.
-            Forgotten: One of the former versions is no longer kept.
+            RevisionMismatch: One of the keys was changed concurrently. Nothing was rolled back.
+            Forgotten: One of the earlier versions is no longer kept.
         """
         found = self.diff(revision, None, prefix)
         return roll_back(found, prefix, self.transact, reason=reason, author=author, deadline=deadline)
@@ -499,10 +499,10 @@ class Config:
     def effective(
         self, key: str, node: str | None = None, *, consistency: Consistency = "local"
     ) -> ConfigVersion | None:
-        """Return the version of `key` that applies on this node, or on the node with the name `node`.
+        """Return the version of `key` in effect on this node, or on the node named `node`.
 
-        That is the node's override if there is one, or else the cluster's version, or else None. The `key` of the
-        result tells which it is.
+        That is the node's override if there is one, or else the cluster's version, or else None. The `key` attribute of
+        the result shows which one it is.
         """
         check_key(key)
         own = override(self._host.name if node is None else node, key)
@@ -515,9 +515,9 @@ class Config:
     aeffective = twin(effective)
 
     def entry(self, key: str, *, consistency: Consistency = "local") -> ConfigVersion | None:
-        """Return the present version of `key`, or None if it is not set. Overrides of the key are ignored.
+        """Return the current version of `key`, or None if it is not set. Overrides of the key are ignored.
 
-        A version has the value, with its revision, author, reason, node and time.
+        A version holds the value along with its revision, author, reason, node and time.
         """
         check_key(key)
         return self._host.query(NAME, lambda tables, _: read_entry(tables, key), consistency=consistency)
@@ -527,7 +527,7 @@ class Config:
     def history(
         self, key: str, limit: int = core_limits.HISTORY_REVISIONS, *, consistency: Consistency = "local"
     ) -> list[ConfigVersion]:
-        """Return the latest `limit` versions of `key`, newest first. In the version of a removal, `deleted` is true."""
+        """Return the latest `limit` versions of `key`, newest first. A deletion is a version with `deleted` set."""
         check_key(key)
         limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: read_history(tables, key, limit), consistency=consistency)
@@ -535,10 +535,10 @@ class Config:
     ahistory = twin(history)
 
     def keys(self, prefix: str = "", *, consistency: Consistency = "local") -> list[str]:
-        """Return all keys that begin with `prefix`, in order.
+        """Return all keys with `prefix`, in sorted order.
 
-        These are the cluster's keys and all overrides. For a prefix below `local/`, they are this node's own keys. More
-        than 1,000 keys are read in steps, between which the configuration may change.
+        The result includes the cluster's keys and all overrides or, for a prefix below `local/`, this node's own keys.
+        Keys are read in pages of 1,000, and the configuration may change between pages.
         """
         check_prefix(prefix)
         if is_local(prefix):
@@ -563,31 +563,31 @@ class Config:
         return self._host.query(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
     async def arevision(self, *, consistency: Consistency = "local") -> int:
-        """Do the same as `revision`, from asyncio."""
+        """Async version of `revision`."""
         return await self._host.aquery(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
     def watch(self, prefix: str = "", since: int | None = None) -> Iteration[ConfigVersion]:
-        """Follow the changes of the configuration.
+        """Watch the configuration for changes.
 
         Args:
-            prefix: Only the changes of keys that begin with this are delivered.
-            since: The changes after this revision are delivered. By default they are those from now on.
+            prefix: Deliver only changes to keys with this prefix.
+            since: Deliver the changes after this revision. By default, only future changes are delivered.
 
         Returns:
-            An iterator that delivers each change once, in order. It waits for the next change, and ends when it or the
-                node is closed.
+            An iterator that delivers each change once, in order. It blocks until the next change, and stops when it or
+            the node is closed.
 
         Raises:
-            FellBehind: The iterator raises this if changes that it has not delivered are no longer kept.
-            Rejected: The cluster has not reached the revision `since`, so the changes until then would be missed. A
-                node that trails waits for a quorum to decide this.
+            FellBehind: Raised by the iterator if changes that it has not delivered are no longer kept.
+            Rejected: The cluster has not reached the revision `since`, so the changes up to it would be missed. A
+                lagging node waits for a quorum to determine this.
         """
         return self._followers.add(Iteration(self._cursor(prefix, since)))
 
     def awatch(self, prefix: str = "", since: int | None = None) -> AsyncIteration[ConfigVersion]:
-        """Do the same as `watch`, for `async for`. Call it in a running event loop.
+        """Async version of `watch`, for `async for`. Call it in a running event loop.
 
-        The watch begins when `async with` is entered, or else at the first step.
+        The watch starts when `async with` is entered, or else on the first iteration.
         """
         return self._awatch(prefix, since, any_key)
 
@@ -595,9 +595,9 @@ class Config:
         return self._followers.add(AsyncIteration(self._cursor(prefix, since, is_visible)))
 
     def close(self) -> None:
-        """End all watches and all calls of `apply`, and close the storage of `local`.
+        """Stop all watches and `apply` callbacks, and close the storage of `local`.
 
-        `Node.close` calls this. A second call does nothing.
+        Called by `Node.close`. Idempotent.
         """
         self._followers.close()
         self._reconciler.close()
@@ -639,11 +639,11 @@ class Config:
 
 
 def roll_back(found: Sequence[Difference], prefix: str, transact: Callable[..., int], **options: Any) -> int:
-    """Take back the differences that were found below `prefix`: see `Config.rollback`."""
+    """Revert the differences `found` below `prefix`. See `Config.rollback`."""
     if not prefix:
         found = [each for each in found if not each.key.startswith(history.ACCESS_LINKS)]
     conditions, changes = history.reversal(found)
-    # Even an empty change is sent. It may repeat one under `once`, and only the log knows that one's result.
+    # Send even an empty change: under `once` it may be a retry, whose original result only the log knows.
     try:
         return transact(conditions, changes, **options)
     except Rejected as error:
@@ -653,7 +653,7 @@ def roll_back(found: Sequence[Difference], prefix: str, transact: Callable[..., 
 
 
 def default_deadline(size: int) -> float:
-    """Return the seconds for a change whose values have this many bytes."""
+    """Return the default timeout in seconds for a change whose values total `size` bytes."""
     return core_limits.CALL_SECONDS + size / limits.CONFIG_PART_BYTES
 
 
@@ -666,7 +666,7 @@ def _time_left(end: float) -> float:
 
 
 def _checked(changes: Sequence[Sequence[Value]]) -> tuple[list[list[Value]], dict[int, bytes]]:
-    """Check the changes, and return them as lists. Also return the packed values, by the positions of their changes."""
+    """Validate the changes. Return them as lists, along with their packed values keyed by position."""
     packed: dict[int, bytes] = {}
     total = 0
     for number, change in enumerate(changes):

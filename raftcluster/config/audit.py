@@ -1,4 +1,4 @@
-"""The changes of the configuration, for the audit trail and as events."""
+"""The audit trail of configuration changes, which also produces their events."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftcluster.internal.host import Host
 
 
 class ConfigTrail(AuditTrail):
-    """The revisions of the configuration. One revision may change several keys."""
+    """Audit trail of the configuration's revisions. One revision may change several keys."""
 
     name = "config"
     machine = NAME

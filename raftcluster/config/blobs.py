@@ -1,16 +1,17 @@
-"""Values that are too large for a command, stored once each by the SHA-256 of their packed bytes.
+"""Content-addressed storage for values too large for a command, keyed by the SHA-256 of their packed bytes.
 
-A large value is uploaded in parts, each by a command that may be repeated. It becomes visible with the change that sets
-a key to it, and is kept while a version of a key refers to it, also one in the history. A value without references is
-removed `CONFIG_UPLOAD_SECONDS` after its last part, in cluster time.
+A large value is uploaded in parts, each by an idempotent command. It becomes visible with the change that sets a key to
+it, and is kept as long as any version of a key refers to it, including versions in the history. An unreferenced value
+is removed `CONFIG_UPLOAD_SECONDS` of cluster time after its last part arrived.
 
-A part would fill a thin line for too long, so it may itself come in pieces. Its row then grows with each of them.
+A whole part would saturate a slow link for too long, so a part may itself arrive in pieces, each of which extends its
+row.
 
 Tables
     blobs    digest (32) -> the fields of `Blob`
-    parts    digest + number (4) -> `limits.CONFIG_PART_BYTES` bytes, or in the last part the rest
-    uploads  expires (8) + digest -> "", of values without references
-    state    "uploading" -> the bytes of all values without references
+    parts    digest + number (4) -> `limits.CONFIG_PART_BYTES` bytes, or the remainder in the last part
+    uploads  expires (8) + digest -> "", for unreferenced values
+    state    "uploading" -> the total size of all unreferenced values
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -32,9 +33,9 @@ from raftcluster.internal.machine_parts import NUMBER, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
 
 CONFIG_UPLOAD_BYTES: Final = 64 * MIB
-"""The uploaded values that belong to no key yet may together be this large."""
+"""Maximum total size of the uploaded values that no key refers to yet."""
 CONFIG_UPLOAD_SECONDS: Final = 600.0
-"""An uploaded value that belongs to no key is removed after this much cluster time."""
+"""Cluster time after which an uploaded value that no key refers to is removed."""
 
 assert limits.TRANSACTION_BYTES < CONFIG_UPLOAD_BYTES, "The values of the largest transaction can be uploaded."
 
@@ -45,37 +46,37 @@ UPLOADS: Final = "uploads"
 UPLOADING: Final = b"uploading"
 DIGEST_BYTES: Final = 32
 PART_NUMBER: Final = Struct(">I")
-SWEEP: Final = 16  # uploads that one tick removes, of some parts each
+SWEEP: Final = 16  # maximum uploads removed per tick, each with several parts
 
 
 class Blob(NamedTuple):
-    """A large value."""
+    """Metadata of a large value."""
 
     size: int
     present: int
-    """The number of parts that have arrived, or begun to."""
+    """The number of parts that have arrived, fully or partially."""
     items: int
     """The number of items in the value; 0 until it is complete."""
     references: int
     expires: int
-    """Cluster time in milliseconds; without a meaning while there are references."""
+    """Expiry in milliseconds of cluster time. Meaningless while the value is referenced."""
 
 
 def parts_of(packed: bytes) -> list[bytes]:
-    """Return the parts of a packed value."""
+    """Split a packed value into parts."""
     return [
         packed[start : start + limits.CONFIG_PART_BYTES] for start in range(0, len(packed), limits.CONFIG_PART_BYTES)
     ]
 
 
 def read_blob(tables: ReadTables, digest: bytes) -> Blob | None:
-    """Return the large value with this digest, complete or not."""
+    """Return the metadata of the large value with this digest, complete or not, or None if it is unknown."""
     row = tables.get(BLOBS, digest)
     return None if row is None else Blob(*codec.unpack(row))
 
 
 def read_complete(tables: ReadTables, digest: bytes) -> Blob:
-    """Return the large value with this digest. Raises `BlobMissing` unless it is complete."""
+    """Return the metadata of the large value with this digest. Raise `BlobMissing` unless it is complete."""
     blob = read_blob(tables, digest)
     if blob is None or not blob.items:
         raise BlobMissing(
@@ -87,23 +88,23 @@ def read_complete(tables: ReadTables, digest: bytes) -> Blob:
 
 
 def read_packed(tables: ReadTables, digest: bytes) -> bytes:
-    """Return the parts that are there, joined."""
+    """Return the concatenation of the parts stored so far for this digest."""
     return b"".join(part for _, part in _parts(tables, digest))
 
 
 def add_part(tables: Tables, time: int, digest: Value, size: Value, number: Value, part: Value) -> bool:
-    """Store one part of an upload, again if need be; True when the value is complete.
+    """Store one part of an upload, and return whether the value is complete. Idempotent.
 
-    The last part is refused when all of them do not fit the digest, or are not a packed value.
+    The last part is rejected if the assembled parts do not match the digest or are not a packed value.
     """
     _check_part(digest, size, number, part, is_whole=True)
     return _store_part(tables, time, digest, size, number, part)
 
 
 def add_piece(tables: Tables, time: int, digest: Value, size: Value, number: Value, start: Value, piece: Value) -> bool:
-    """Do as `add_part` does, for the bytes of a part from the offset `start` on.
+    """Like `add_part`, but store only a piece of the part, starting at the offset `start`.
 
-    A piece is ignored if the bytes before it are missing, as they are when the upload has expired.
+    The piece is ignored if the bytes before it are missing, as happens when the upload has expired.
     """
     _check_part(digest, size, number, piece, is_whole=False)
     if type(start) is not int or not 0 <= start < start + len(piece) <= _part_length(size, number):
@@ -137,7 +138,7 @@ def _store_part(tables: Tables, time: int, digest: bytes, size: int, number: int
 
 
 def add_reference(tables: Tables, digest: bytes) -> None:
-    """Count another version with this value. Raises `BlobMissing`."""
+    """Increment the reference count of a large value. Raise `BlobMissing` unless the value is complete."""
     blob = read_complete(tables, digest)
     if not blob.references:
         tables.delete(UPLOADS, NUMBER.pack(blob.expires) + digest)
@@ -146,7 +147,7 @@ def add_reference(tables: Tables, digest: bytes) -> None:
 
 
 def remove_reference(tables: Tables, digest: bytes) -> None:
-    """Count one version less with this value; with the last one it is removed."""
+    """Decrement the reference count of a large value, and remove the value when it reaches zero."""
     blob = read_complete(tables, digest)
     if blob.references > 1:
         _put(tables, digest, blob._replace(references=blob.references - 1))

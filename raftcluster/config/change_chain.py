@@ -1,12 +1,12 @@
-"""The changes of the configuration form a chain of hashes, which this module verifies. It does no input or output.
+"""Verification of the hash chain formed by the configuration's changes. This module does no I/O.
 
-A row of `changes` has the SHA-256 of the row before it, and that of each version that it made. `state` has the digest
-of the newest row. So a damaged row, version or part of a large value is found, and named by its revision. One digest
-that was noted elsewhere, such as another node's, proves everything before it. Only such a digest reveals a chain that
-was rewritten as a whole.
+Each row of `changes` holds the SHA-256 of the previous row and of every version that the change created. `state` holds
+the digest of the newest row. A damaged row, version or part of a large value can therefore be detected and identified
+by its revision. A single digest recorded elsewhere, such as on another node, authenticates everything before it. Only
+such a digest can reveal a chain that was rewritten entirely.
 
-The chain begins with the oldest change that is still listed. Nothing can be proven about versions that the history has
-dropped.
+The chain starts at the oldest change that is still listed. Nothing can be proven about versions that were dropped from
+the history.
 """
 
 from __future__ import annotations
@@ -35,41 +35,41 @@ from raftcluster.machine import ReadTables
 
 
 class ProofPosition(NamedTuple):
-    """The progress of a verification."""
+    """The progress of an incremental verification of the hash chain."""
 
     revision: int = 0
-    """The last change that was verified."""
+    """The revision of the last change that was verified."""
     digest: bytes | None = None
-    """Its digest; None before the first."""
+    """The digest of the last verified change, or None before the first."""
     key: bytes = b""
-    """After the last change: the position in the histories and values."""
+    """Once all changes are verified: the scan position in the `history` and `values` tables."""
     done: bool = False
     bad: int | None = None
-    """The first revision that was altered."""
+    """The first revision found to be altered, if any."""
     reason: str = ""
 
 
 class Proof(NamedTuple):
-    """The result of a verification."""
+    """The result of verifying the hash chain of the configuration's history."""
 
     first: int
-    """The oldest revision that is listed."""
+    """The oldest revision still listed, at which the chain starts."""
     last: int
     digest: str
-    """The newest change's digest, hexadecimal: equal on every node that has applied it."""
+    """The hex digest of the newest change. It is the same on every node that has applied that change."""
     bad: int | None
-    """The first revision that was altered; None when there is none."""
+    """The first revision that was altered, or None if none was."""
     reason: str
 
 
 def read_proof(tables: ReadTables, position: ProofPosition) -> Proof:
-    """Return the result of the proof, once `position.done` is true."""
+    """Return the result of the verification. Call this once `position.done` is true."""
     head = tables.get(STATE, HEAD) or NO_DIGEST
     return Proof(read_number(tables, DROPPED) + 1, read_revision(tables), head.hex(), position.bad, position.reason)
 
 
 def prove(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
-    """Verify about `limit` rows more. The configuration may change between two steps."""
+    """Verify about `limit` more rows, and return the new position. The configuration may change between calls."""
     if position.revision < read_revision(tables):
         return _prove_changes(tables, position, limit)
     if position.digest is not None and position.digest != tables.get(STATE, HEAD):
@@ -78,7 +78,7 @@ def prove(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosit
 
 
 def _prove_changes(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
-    """Verify that changes, and the versions that they made, are unaltered."""
+    """Verify that the next changes, and the versions that they created, are unaltered."""
     dropped = read_number(tables, DROPPED)
     if position.revision < dropped or position.digest is None:
         position = ProofPosition(dropped)
@@ -111,9 +111,9 @@ def _prove_changes(tables: ReadTables, position: ProofPosition, limit: int) -> P
 
 
 def _check_version(tables: ReadTables, name: bytes, stamp: bytes, number: int, expected: bytes) -> tuple[str, int]:
-    """Check the version that the key `name` got with one change.
+    """Check the version of the key `name` that one change created.
 
-    Return its problem, or "" if it has none, and the number of bytes that were read.
+    Return the problem found, or "" if there is none, and the number of bytes read.
     """
     version = tables.get(HISTORY, name + b"\0" + stamp)
     kept = read_kept(tables, name)
@@ -132,9 +132,9 @@ def _check_version(tables: ReadTables, name: bytes, stamp: bytes, number: int, e
 
 
 def _prove_rows(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
-    """Verify that each row of `history` and `values` was made by a change."""
+    """Verify that each row of `history` and `values` was created by a change."""
     dropped = NUMBER.pack(read_number(tables, DROPPED))
-    keys_of: dict[bytes, set[str]] = {}  # by revision: many rows are of the same one
+    keys_of: dict[bytes, set[str]] = {}  # cache by revision, since many rows share one
     for table, mark in ((HISTORY, b"h"), (VALUES, b"v")):
         if position.key[:1] > mark:
             continue
@@ -155,13 +155,13 @@ def _prove_rows(tables: ReadTables, position: ProofPosition, limit: int) -> Proo
 
 
 def _expected_digest(tables: ReadTables, revision: int) -> bytes | None:
-    """Return the digest of this change according to the next one."""
+    """Return the digest of the change `revision` as recorded by the next change, or by `HEAD` for the newest."""
     following = tables.get(CHANGES, NUMBER.pack(revision + 1))
     return tables.get(STATE, HEAD) if following is None else bytes(codec.unpack(following)[0])
 
 
 def _revision_of(version: bytes) -> int:
-    """Return the revision in a version; 0, which no change has, when it cannot be read."""
+    """Return the revision of a packed version, or 0 (which no change has) if it is unreadable."""
     try:
         revision = codec.unpack(version)[0]
     except (FrameError, TypeError, IndexError, KeyError):

@@ -1,4 +1,4 @@
-"""Reading the configuration's past from the tables of this node, in steps that do not hold it up."""
+"""Queries on the configuration's history, which read the local tables in small steps to avoid stalling the node."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from raftcluster.config.rules import KeyFilter, any_key, check_prefix, check_rev
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Host
 
-KEYS: Final = 50  # read in one step: a key takes up to a millisecond of the tick thread
+KEYS: Final = 50  # keys read per step; each takes up to a millisecond on the tick thread
 ACCESS_LINKS: Final = "help-desk/links/"
-"""The keys with this prefix grant access and are no settings, so a rollback changes them only if it names them."""
-ROWS: Final = 100  # verified in one step
+"""Prefix of keys that grant access rather than hold settings. A rollback changes them only if given a prefix."""
+ROWS: Final = 100  # rows verified per step
 
 
 class Difference(NamedTuple):
@@ -25,14 +25,14 @@ class Difference(NamedTuple):
 
     key: str
     before: ConfigVersion | None
-    """This is None if the key was not set."""
+    """The version at the first revision, or None if the key was not set."""
     after: ConfigVersion | None
 
 
 def list_changes(
     host: Host, prefix: str, limit: int, before: int | None = None, is_visible: KeyFilter = any_key
 ) -> list[ConfigVersion]:
-    """See `Config.log`."""
+    """Return the latest changes, newest first. See `Config.log`."""
 
     def read(before: int, limit: int) -> ChangePage:
         return host.query(NAME, lambda tables, _: read_log(tables, prefix, before, limit))
@@ -51,7 +51,7 @@ def list_changes(
 
 
 def values_at(host: Host, revision: int, prefix: str) -> dict[str, ConfigVersion]:
-    """See `Config.at`."""
+    """Return the versions that the keys with `prefix` had at `revision`. See `Config.at`."""
 
     def read(after: str) -> list[ConfigVersion]:
         return host.query(NAME, lambda tables, _: read_at(tables, prefix, revision, after, KEYS))
@@ -70,7 +70,7 @@ def values_at(host: Host, revision: int, prefix: str) -> dict[str, ConfigVersion
 
 
 def differences(host: Host, first: int, second: int | None, prefix: str) -> list[Difference]:
-    """See `Config.diff`."""
+    """Return the keys whose values differ between two revisions. See `Config.diff`."""
     before = values_at(host, first, prefix)
     after = values_at(host, newest_revision(host) if second is None else second, prefix)
     pairs = [Difference(key, before.get(key), after.get(key)) for key in sorted(before.keys() | after.keys())]
@@ -78,9 +78,9 @@ def differences(host: Host, first: int, second: int | None, prefix: str) -> list
 
 
 def reversal(found: Sequence[Difference]) -> tuple[list[list[Value]], list[list[Value]]]:
-    """Return the conditions and changes of a transaction that takes these differences back.
+    """Return the conditions and changes of a transaction that reverts these differences.
 
-    Raises `Rejected` for too many.
+    Raises `Rejected` if there are too many for one transaction.
     """
     if len(found) > limits.TRANSACTION_KEYS:
         text = f"{len(found)} keys would change, more than {limits.TRANSACTION_KEYS} at once"
@@ -90,7 +90,7 @@ def reversal(found: Sequence[Difference]) -> tuple[list[list[Value]], list[list[
 
 
 def verify(host: Host) -> Proof:
-    """See `Config.verify`."""
+    """Verify the hash chain of the history, step by step. See `Config.verify`."""
 
     def advance(position: ProofPosition) -> ProofPosition:
         return host.query(NAME, lambda tables, _: prove(tables, position, ROWS))
@@ -107,5 +107,5 @@ def newest_revision(host: Host) -> int:
 
 
 def _packed(version: ConfigVersion | None) -> bytes:
-    """Return a form in which values can be compared. They cannot be compared directly, since `True` equals 1."""
+    """Return the version's value packed for comparison. A direct comparison would treat `True` as equal to 1."""
     return b"" if version is None else codec.pack(version.value)

@@ -1,4 +1,4 @@
-"""The keys below `local/`: they belong to one node, and are never in the log."""
+"""The keys below `local/`, which belong to one node and never enter the log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Check = Callable[[Mapping[str, Value]], object]
 
 
 class LocalRows(Protocol):
-    """The storage of these keys: `storage.local.LocalStore`."""
+    """Storage for the local keys. Implemented by `storage.local.LocalStore`."""
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -31,27 +31,28 @@ class LocalRows(Protocol):
 
 
 class LocalConfig:
-    """Values of one node, such as schedules: `node.config.local`.
+    """A node's own unreplicated values, such as schedules, available as `node.config.local`.
 
-    They have no revision and no history. Any thread may use them. A change is on this node's disk when its call
-    returns. Raises `Rejected` for other keys and values, and the storage's errors (`StorageFull`, `StorageFailed`).
+    They have no revision and no history. Thread-safe. A change is on this node's disk when the call returns. The
+    methods raise `Rejected` for non-local keys and invalid values, and propagate storage errors (`StorageFull`,
+    `StorageFailed`).
     """
 
     def __init__(self, rows: LocalRows) -> None:
         self._rows = rows
         self._guards: list[tuple[str, Check, Callable[[], None]]] = []
-        self._lock = threading.RLock()  # the values that were checked are those that are written
+        self._lock = threading.RLock()  # makes checking and writing a value atomic
 
     def guard(self, prefix: str, check: Check, changed: Callable[[], None]) -> None:
-        """Watch the changes of the keys below `prefix`.
+        """Register callbacks that validate and observe changes to the keys below `prefix`.
 
-        Before each change, `check` is called with all values below the prefix. It raises `Rejected` to prevent the
-        change. After the change, `changed` is called on the same thread.
+        Before each change, `check` is called with all values below the prefix, and can veto the change by raising
+        `Rejected`. After the change, `changed` is called on the same thread.
         """
         self._guards.append((prefix, check, changed))
 
     def set(self, key: str, value: Value) -> None:
-        """Set `key`, which begins with `local/`, on this node."""
+        """Set `key`, which must start with `local/`, on this node."""
         check_local_key(key)
         packed = pack_value(value)
         with self._lock:
@@ -61,7 +62,7 @@ class LocalConfig:
             call()
 
     def delete(self, key: str) -> None:
-        """Remove `key` on this node. `Rejected` when it is not set."""
+        """Remove `key` on this node. Raises `Rejected` if it is not set."""
         check_local_key(key)
         with self._lock:
             on_change = self._check(key, {})
@@ -77,17 +78,17 @@ class LocalConfig:
         return default if row is None else unpack(row)
 
     def keys(self, prefix: str = "local/") -> list[str]:
-        """Return the keys that are set here and begin with `prefix`, in order."""
+        """Return the keys with `prefix` that are set on this node, in sorted order."""
         return [key.decode() for key in self._rows.keys(prefix.encode("utf-8", "replace"))]
 
     def values(self, prefix: str) -> dict[str, Value]:
-        """Return the values below `prefix` by key. The storage is not created for it."""
+        """Return the values below `prefix` by key, without creating the storage if it does not exist yet."""
         rows = self._rows.keys(prefix.encode()) if self._rows.begun else []
         found = ((key, self._rows.get(key)) for key in rows)
         return {key.decode(): unpack(row) for key, row in found if row is not None}
 
     def _check(self, key: str, change: Mapping[str, Value]) -> list[Callable[[], None]]:
-        """Have the guards of `key` check its change; their callbacks."""
+        """Run the checks of the guards that cover `key`, and return their `changed` callbacks."""
         concerned = [each for each in self._guards if key.startswith(each[0])]
         for prefix, check, _ in concerned:
             others = {name: value for name, value in self.values(prefix).items() if name != key}

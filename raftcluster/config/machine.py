@@ -1,16 +1,16 @@
-"""The replicated configuration: values by key, with one revision counter for all of them.
+"""The configuration's state machine: a key-value store with a single revision counter for all keys.
 
 Tables
     values   key -> version: [revision, kind, content, author, reason, node, time, number]. The number counts the key's
              changes. The content is the value, None when it was deleted, or [digest, size] of a large one: see `blobs`
-    history  key + 0 + revision (8) -> version; of each key the newest HISTORY_REVISIONS, HISTORY_BYTES together
+    history  key + 0 + revision (8) -> version; per key, the newest HISTORY_REVISIONS, up to HISTORY_BYTES in total
     kept     key -> the fields of `KeyHistory`
-    changes  revision -> [digest of the change before, time, [[key, number, digest of the version], ...]]: the newest
+    changes  revision -> [digest of the previous change, time, [[key, number, digest of the version], ...]]: the newest
              CONFIG_CHANGES, a hash chain: see `change_chain`
     schemas  prefix -> [version, document]: see `schema`
     reports  node id -> [node, revision, problem, time]: see `ApplyReport`
-    state    numbers and the newest digest: see LAST and the names after it
-    and those of `blobs`
+    state    counters and the newest digest: see LAST and the names after it
+    and the tables of `blobs`
 
 Commands
     ["set", key, value, author, reason, node, expected revision or None]            -> revision
@@ -19,18 +19,18 @@ Commands
                  [["set", key, value] | ["blob", key, digest] | ["delete", key], ...], author, reason, node] -> revision
     ["part", digest, size, number, bytes]                                           -> whether the value is complete
     ["piece", digest, size, number, start, bytes]                                   -> whether the value is complete
-    ["schema", prefix, version, document]                                           -> version in force
+    ["schema", prefix, version, document]                                           -> version in effect
     ["report", node id, node, revision, problem]                                    -> None
 
-The expected revision is the key's own; 0 means that the key is not set. All changes of a transaction have one revision.
-When a condition does not hold or a change is rejected, none of them is made. `blob` sets a value that was uploaded in
-parts.
+The expected revision is the key's own; 0 means that the key is not set. All changes of a transaction share one
+revision. If a condition does not hold or a change is rejected, none of them is made. `blob` sets a value that was
+uploaded in parts.
 
-A reader of `changes` sees each change after a revision once, unless that revision is below "forgotten". Then a change
-may be missing, and the reader must start again from the values.
+A reader of `changes` sees each change after a given revision exactly once, unless that revision is below "forgotten".
+In that case a change may be missing, and the reader must start over from the current values.
 
-Schemas are data of the cluster: all nodes validate by the same ones, whatever their programs are. A schema of a lower
-version than the known one is ignored, so nodes can be upgraded one by one.
+Schemas are replicated, so all nodes validate against the same ones, whichever application version they run. A schema
+with a lower version than the stored one is ignored, so nodes can be upgraded one by one.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -68,12 +68,11 @@ from raftcluster.internal.machine_parts import NUMBER, STATE, check_counter, che
 from raftcluster.machine import ReadTables, Tables
 
 CONFIG_CHANGES: Final = 100_000
-"""This many changes are listed in the order of their revisions, each with the digest of the former value."""
+"""Maximum number of key changes listed in the `changes` table, in revision order, each with a digest."""
 CONFIG_REPORTS: Final = 128
-"""This many reports of nodes' progress are kept, which is several times the number of members. The
-oldest is evicted."""
+"""Maximum number of progress reports kept, several times the number of members. The oldest is evicted."""
 HISTORY_BYTES: Final = 16 * MIB
-"""The kept revisions of a key may together be this large, which bounds what is read between two log entries."""
+"""Maximum total size of a key's retained versions, which bounds what is read between two log entries."""
 
 assert limits.CONFIG_VALUE_BYTES < HISTORY_BYTES, "The history of a key holds the largest value."
 assert limits.TRANSACTION_KEYS < CONFIG_CHANGES, "The list of changes holds the largest transaction."
@@ -91,11 +90,11 @@ PIECES_FEATURE: Final = "raftcluster.config-pieces"
 FEATURES: Final = FeatureTable({PIECES_FEATURE: ["config command piece"]})
 
 PLAIN, DELETED, BLOB = range(3)
-"""A version is of one of these kinds."""
+"""The kinds of version: an inline value, a deletion, or a reference to a large value."""
 LAST: Final = b"revision"
-"""This key of the table `state` has the newest revision."""
+"""In `state`: the newest revision."""
 HEAD: Final = b"head"
-"""This key of the table `state` has the digest of the newest change."""
+"""In `state`: the digest of the newest change."""
 DROPPED: Final = b"dropped"
 """In `state`: the newest revision that is no longer listed."""
 LISTED: Final = b"listed"
@@ -103,23 +102,23 @@ LISTED: Final = b"listed"
 FORGOTTEN: Final = b"forgotten"
 """In `state`: the greatest revision that was dropped from a history or from `changes`."""
 NO_DIGEST: Final = bytes(blobs.DIGEST_BYTES)
-"""The digest before the first change."""
+"""The digest that stands in for the predecessor of the first change."""
 _END: Final = b"\xff"  # greater than any character of a key
 
 
 class KeyHistory(NamedTuple):
-    """The extent of a key's history."""
+    """Counters that describe the history of one key."""
 
     changes: int = 0
-    """The number of changes of the key."""
+    """The number of times the key was changed."""
     forgotten: int = 0
     """The number of versions that were dropped from the history."""
     bytes: int = 0
-    """The size of the others."""
+    """The total size of the retained versions."""
 
 
 class ConfigVersion(NamedTuple):
-    """One version of one key."""
+    """One version of a configuration key: its value and the details of the change that created it."""
 
     key: str
     revision: int
@@ -127,20 +126,20 @@ class ConfigVersion(NamedTuple):
     author: str
     reason: str
     node: str
-    """The name of the node at which it was changed."""
+    """The name of the node on which the change was made."""
     time: int
-    """Cluster time in milliseconds."""
+    """Cluster time of the change, in milliseconds."""
     number: int
-    """The number of this change among those of the key, from 1."""
+    """The sequence number of this change among the key's changes, starting at 1."""
     deleted: bool = False
 
 
 class ChangePage(NamedTuple):
-    """A part of the changes, in order."""
+    """One page of changes, in order."""
 
     changes: list[ConfigVersion]
     reached: int
-    """The page is complete up to this revision."""
+    """The revision up to which the page is complete."""
 
 
 class Schema(NamedTuple):
@@ -152,20 +151,20 @@ class Schema(NamedTuple):
 
 
 class ApplyReport(NamedTuple):
-    """The state of a node's functions that apply the configuration: see `Config.apply`."""
+    """A node's progress in applying the configuration through its callbacks. See `Config.apply`."""
 
     node_id: str
     node: str
     revision: int
-    """The revision that all of them have applied."""
+    """The revision that all of the node's callbacks have applied."""
     problem: str
-    """The reason why that is not the newest; empty when nothing has failed."""
+    """Why the node has not applied the newest revision. Empty if nothing has failed."""
     time: int
-    """Cluster time in milliseconds."""
+    """Cluster time of the report, in milliseconds."""
 
 
 class ConfigMachine(GatedMachine):
-    """Applies the commands of the configuration. It is a `raftcluster.machine.StateMachine`."""
+    """The `raftcluster.machine.StateMachine` that applies configuration commands."""
 
     name = NAME
     schema = 3
@@ -176,7 +175,7 @@ class ConfigMachine(GatedMachine):
     )  # fmt: skip
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
-        """See the module's docstring."""
+        """Apply one of the commands listed in the module docstring."""
         match self.gate.command(NAME, command):
             case ["set", key, value, author, reason, node, expected]:
                 return _transact(tables, time, _unchanged(key, expected), [["set", key, value]], author, reason, node)
@@ -200,7 +199,7 @@ class ConfigMachine(GatedMachine):
         blobs.sweep(tables, time)
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
-        """See `raftcluster.machine.Inspectable`."""
+        """Raise an exception if a stored row is malformed. See `raftcluster.machine.Inspectable`."""
         if table == blobs.PARTS:
             _check_digest(key[: -blobs.PART_NUMBER.size])
             _check(0 < len(value) <= limits.CONFIG_PART_BYTES)
@@ -250,14 +249,14 @@ class ConfigMachine(GatedMachine):
 
 
 def read_reports(tables: ReadTables) -> list[ApplyReport]:
-    """Return the reports of all nodes, by node id."""
+    """Return the reports of all nodes, sorted by node id."""
     return [
         ApplyReport(key.decode(), *codec.unpack(row)) for key, row in tables.scan(REPORTS, limit=core_limits.SCAN_ROWS)
     ]
 
 
 def read_effective(tables: ReadTables, prefix: str, node: str) -> dict[str, tuple[str, int]]:
-    """Map each key with `prefix` to the key or override whose value applies on `node`, and to its revision."""
+    """Map each key with `prefix` to the stored key (itself or an override) in effect on `node`, and its revision."""
     found: dict[str, tuple[str, int]] = {}
     for start in (prefix, override(node, prefix)):
         for key, row in read_values(tables, start):
@@ -272,7 +271,7 @@ def read_revision(tables: ReadTables) -> int:
 
 
 def read_kept(tables: ReadTables, name: bytes) -> KeyHistory:
-    """Return the extent of the history of the key `name`."""
+    """Return the history counters of the key `name`."""
     row = tables.get(KEPT, name)
     return KeyHistory() if row is None else KeyHistory(*codec.unpack(row))
 
@@ -284,14 +283,14 @@ def read_entry(tables: ReadTables, key: str) -> ConfigVersion | None:
 
 
 def entry_of(tables: ReadTables, key: str, row: bytes) -> ConfigVersion:
-    """Return a row of `values` or `history` with its value, however large."""
+    """Decode a row of `values` or `history`, loading its value from `blobs` if it is a large one."""
     revision, kind, content, author, reason, node, time, number = codec.unpack(row)
     value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
     return ConfigVersion(key, revision, value, author, reason, node, time, number, kind == DELETED)
 
 
 def size_of(row: bytes) -> int:
-    """Return the bytes of a version with its value."""
+    """Return the size of a stored version in bytes, including any large value that it refers to."""
     _, kind, content, *_ = codec.unpack(row)
     return len(row) + (content[1] if kind == BLOB else 0)
 
@@ -318,10 +317,10 @@ def read_history(tables: ReadTables, key: str, limit: int) -> list[ConfigVersion
 
 
 def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> ChangePage | None:
-    """Return the next changes of the keys that begin with `prefix`, after the revision `after`, oldest first.
+    """Return the next changes after the revision `after` to keys with `prefix`, oldest first.
 
-    The page ends with the revision that exceeds `limit` or `CONFIG_PAGE_BYTES`. The result is None if some of the
-    changes are forgotten.
+    The page ends with the revision that reaches `limit` or `CONFIG_PAGE_BYTES`. The result is None if some of the
+    changes are no longer kept.
     """
     if after < read_number(tables, FORGOTTEN):
         return None
@@ -330,9 +329,10 @@ def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> Cha
 
 
 def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> ChangePage:
-    """Return the changes of keys with `prefix` before the revision `before`, newest first; `reached` is 1 at the end.
+    """Return the changes before the revision `before` to keys with `prefix`, newest first.
 
-    The page ends with the revision that exceeds `limit` or `CONFIG_PAGE_BYTES`, or after `SCAN_ROWS` revisions.
+    The page ends with the revision that reaches `limit` or `CONFIG_PAGE_BYTES`, or after `SCAN_ROWS` revisions. On the
+    last page, `reached` is 1.
     """
     first = max(1, before - core_limits.SCAN_ROWS)
     rows = tables.scan(CHANGES, NUMBER.pack(first), NUMBER.pack(before), limit=core_limits.SCAN_ROWS)
@@ -342,8 +342,8 @@ def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> Change
 def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: int) -> list[ConfigVersion]:
     """Return the versions that the next `limit` keys after the key `after` had at `revision`.
 
-    There are fewer if the values are large, and none after the last key. The version of a key that was not set is
-    `deleted`, and has the revision 0 if the key had never been set. Raises `Forgotten` if a version is no longer kept.
+    Returns fewer if the values are large, and none after the last key. A key that was not set has a `deleted` version,
+    with revision 0 if it had never been set. Raises `Forgotten` if a version is no longer kept.
     """
     found: list[ConfigVersion] = []
     size = 0
@@ -369,9 +369,9 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
 
 
 def read_revision_at(tables: ReadTables, time: int) -> int:
-    """Return the newest revision at cluster time `time`, in milliseconds.
+    """Return the revision that was current at the cluster time `time`, given in milliseconds.
 
-    Raises `Forgotten` when it is no longer listed.
+    Raises `Forgotten` if that revision is no longer listed.
     """
 
     def time_of(revision: int) -> int:
@@ -398,14 +398,14 @@ def read_schema(tables: ReadTables, key: str) -> Schema | None:
 
 
 def read_schemas(tables: ReadTables) -> list[Schema]:
-    """Return all schemas, by prefix."""
+    """Return all schemas, sorted by prefix."""
     return [Schema(key.decode(), *codec.unpack(row)) for key, row in tables.scan(SCHEMAS, limit=core_limits.SCAN_ROWS)]
 
 
 def _page(tables: ReadTables, rows: Iterable[tuple[bytes, bytes]], prefix: str, limit: int, end: int) -> ChangePage:
-    """Return the versions that were made by these rows of `changes` and are still kept.
+    """Return a page of the retained versions that these rows of `changes` created.
 
-    `end` is the last row's revision.
+    `end` is the revision that the page reaches if it covers all the rows.
     """
     found: list[ConfigVersion] = []
     size = 0
@@ -460,7 +460,7 @@ def _transact(
             value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
             check_setting(schema.document, schema.prefix, shared_key(key), value, validation)
         changed[key] = _store(tables, key, [revision, kind, content, author, reason, node, time])
-    for key in changed:  # last: a large value that one key's history drops may be another key's new one
+    for key in changed:  # trim last: a large value that one key's history drops may be another key's new one
         _trim(tables, key.encode())
     _append_change(tables, revision, time, list(changed.values()))
     put_number(tables, LAST, revision)
@@ -468,7 +468,7 @@ def _transact(
 
 
 def _check_size(tables: ReadTables, changes: list[Value]) -> None:
-    """Raise `Rejected` when the values take too long to be applied."""
+    """Raise `Rejected` if the values would take too long to apply."""
     size = items = 0
     for change in changes:
         match change:
@@ -513,7 +513,7 @@ def _check_change(tables: ReadTables, key: Value, changed: dict[str, list[Value]
 
 
 def _store(tables: Tables, key: str, version: list[Value]) -> list[Value]:
-    """Make `version` the newest of `key`; its [key, number, digest]."""
+    """Store `version` as the newest version of `key`, and return its [key, number, digest]."""
     name = key.encode()
     deleted = version[1] == DELETED
     if deleted and tables.get(VALUES, name) is None:
@@ -569,7 +569,7 @@ def _forget(tables: Tables, stamp: bytes) -> None:
 
 
 def digest_of(row: bytes) -> bytes:
-    """Return the digest of a version, or of a change with its revision."""
+    """Return the digest of a packed version, or of a change row prefixed with its revision."""
     return sha256(row).digest()
 
 
@@ -606,7 +606,7 @@ def _register(tables: Tables, prefix: Value, version: Value, document: Value) ->
 
 
 def _overriding(tables: ReadTables) -> Iterator[str]:
-    """Yield the names of the nodes with overrides. Raises `Rejected` for more than `SCAN_ROWS`."""
+    """Yield the names of the nodes that have overrides. Raise `Rejected` if there are more than `SCAN_ROWS`."""
     start = f"{NODES}/".encode()
     stop = f"{NODES}0".encode()
     for _ in range(core_limits.SCAN_ROWS):
@@ -633,7 +633,7 @@ def _report(tables: Tables, node_id: str, row: list[Value]) -> None:
 
 
 def malformed() -> Rejected:
-    """Return the rejection of a command that has the wrong form, as a transaction without changes does."""
+    """Return the rejection for a malformed command, such as a transaction without changes."""
     return Rejected("malformed or unknown configuration command", subject=NAME)
 
 

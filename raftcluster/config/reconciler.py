@@ -1,8 +1,8 @@
-"""Calls the functions with which a program applies the configuration on this node, and reports their progress.
+"""The reconciler that runs an application's `config.apply` callbacks on this node, and reports their progress.
 
-A function gets all values below its prefix that apply on this node, at the start and after each change. It may get the
-same values again. If it raises, all nodes see the error as the reason why this node trails, and the function is called
-again at growing intervals.
+A callback receives all values below its prefix that are in effect on this node, initially and after each change. It may
+receive the same values again. If it raises, all nodes see the error as the reason why this node is lagging, and the
+callback is retried with increasing backoff.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ from raftcluster.internal.supervision import Supervision
 from raftcluster.machine import ReadTables
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0
-"""`config.apply` waits this long for a quorum, which is enough for several elections."""
+"""How long `config.apply` waits for a quorum. Enough for several elections."""
 
 
 log = logging.getLogger("raftcluster.config")
 
 Apply = Callable[[Mapping[str, Value], int], None]
-"""Receives the values by key, and the revision."""
+"""A callback that receives the values by key, and the revision."""
 RETRY_SECONDS: Final = 0.5
 RETRY_MOST_SECONDS: Final = 60.0
 PROBLEM_LENGTH: Final = 500
 
 
 Versions = Mapping[str, int]
-"""The stored keys that apply on a node, overrides or the cluster's, with their revisions."""
+"""The revisions of the stored keys in effect on a node, whether overrides or cluster-wide keys."""
 
 
 class PrefixValues(NamedTuple):
@@ -56,7 +56,7 @@ ReadChanged = Callable[[str, Versions | None], PrefixValues]
 
 
 def read_changed(host: Host, prefix: str, known: Versions | None, is_visible: KeyFilter = any_key) -> PrefixValues:
-    """Return the values below `prefix` that apply on this node, unless their versions are the `known` ones."""
+    """Return the values below `prefix` in effect on this node. They are omitted if their versions equal `known`."""
 
     def read(tables: ReadTables, now: int) -> PrefixValues:
         effective = {key: at for key, at in read_effective(tables, prefix, host.name).items() if is_visible(key)}
@@ -69,12 +69,12 @@ def read_changed(host: Host, prefix: str, known: Versions | None, is_visible: Ke
 
 
 def report(host: Host, revision: int, problem: str) -> None:
-    """Tell all nodes how far this one has applied the configuration."""
+    """Publish to all nodes which revision this node has applied, and any problem."""
     host.propose(NAME, ["report", host.id, host.name, revision, problem])
 
 
 class _Target:
-    """A registered function and its progress."""
+    """A registered callback and its progress."""
 
     def __init__(self, prefix: str, apply: Apply, every: float, needs_quorum: bool) -> None:
         self._prefix = prefix
@@ -82,14 +82,14 @@ class _Target:
         self._every = every
         self.needs_quorum = needs_quorum
         self.due = math.inf
-        """The time (time.monotonic) of the next call without a change."""
+        """Monotonic time at which the callback is called again even without a change."""
         self.revision = 0
         self.problem = ""
+        # The versions that were last applied.
         self._applied: Versions | None = None
-        """The versions that were applied last."""
 
     def update(self, read: ReadChanged) -> None:
-        """Call the function, if its values have changed or it is due."""
+        """Run the callback if its values have changed or it is due."""
         if time.monotonic() >= self.due:
             self._applied = None
             self.due = math.inf
@@ -101,7 +101,7 @@ class _Target:
                 self._apply(values, revision)
         except Exception as error:  # noqa: BLE001 - the embedding program's error is reported to the cluster
             text = f"{self._prefix}: {type(error).__name__}: {error}"
-            # The name of a file may be no valid text.
+            # The message may contain a file name that is not valid Unicode.
             self.problem = text.encode("utf-8", "backslashreplace").decode()[:PROBLEM_LENGTH]
             log.warning("revision %d of the configuration is not applied: %s", revision, self.problem)
         else:
@@ -111,15 +111,15 @@ class _Target:
 
 
 class ConfigReconciler(Background):
-    """Calls a process's registered functions on one thread, which begins with the first of them.
+    """Runs a process's `apply` callbacks on one thread, which starts when the first is registered.
 
-    Any thread may use it.
+    Thread-safe.
     """
 
     def __init__(
         self, name: str, read: ReadChanged, report: Callable[[int, str], None], confirm: Callable[[], object]
     ) -> None:
-        """`confirm` is a linearizable read."""
+        """Create the reconciler. `confirm` makes a linearizable read, to check that there is a quorum."""
         super().__init__(f"config-{name}")
         self._read = read
         self._report = report
@@ -127,17 +127,17 @@ class ConfigReconciler(Background):
         self._lock = threading.Lock()
         self._targets: list[_Target] = []
         self._has_waited_for_quorum = False
+        # Consecutive steps that left something to apply or report.
         self._failures = 0
-        """This many steps in a row have left something to apply or to report."""
         self._reported: tuple[int, str] | None = None
         self._is_confirmed = False
+        # Whether the node has answered a read of the values yet.
         self._has_read = False
-        """True once the node has answered a read of the values."""
         self._job = Job(Supervision.current().jobs, "the configuration is not applied")
         self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
     def add(self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False) -> None:
-        """See `Config.apply`."""
+        """Register a callback for the values below `prefix`. See `Config.apply`."""
         check_not_async("apply", apply)
         if lifetime is not None and not 0 < lifetime < threading.TIMEOUT_MAX:
             raise invalid("lifetime", lifetime, "give seconds, more than 0")
@@ -147,13 +147,13 @@ class ConfigReconciler(Background):
         self._wake.set()
 
     def report_for_workers(self, progress: Callable[[], tuple[int, str]]) -> None:
-        """Report the revision and the problem that `progress` returns, unless this process has functions of its own."""
+        """Report the revision and problem that `progress` returns, unless this process has its own callbacks."""
         self._progress_of_workers = progress
         self.start()
         self._wake.set()
 
     def problems(self) -> list[str]:
-        """Return the errors of the functions whose last call has failed."""
+        """Return the errors of the callbacks whose last call failed."""
         return [each.problem for each in list(self._targets) if each.problem]
 
     def _step(self) -> float:
@@ -162,7 +162,7 @@ class ConfigReconciler(Background):
             self._has_waited_for_quorum = True
             return 0.0
         self._failures = 0 if self._reconcile() else self._failures + 1
-        if self._targets and not self._has_read:  # The functions have not failed, but wait for the node's first data.
+        if self._targets and not self._has_read:  # Not a failure: still waiting for the node's first data.
             self._failures = min(self._failures, 1)
         pauses = [each.due - time.monotonic() for each in list(self._targets)]
         if self._failures:
@@ -170,9 +170,9 @@ class ConfigReconciler(Background):
         return max(min(pauses, default=math.inf), RETRY_SECONDS)
 
     def _catch_up(self) -> None:
-        """Wait for a quorum, but not for long.
+        """Wait up to `CONFIG_CATCH_UP_SECONDS` for a quorum.
 
-        Until a node that has just started hears from a quorum, it has only the values of its last checkpoint.
+        Until a freshly started node hears from a quorum, it has only the values from its last checkpoint.
         """
         end = time.monotonic() + CONFIG_CATCH_UP_SECONDS
         while time.monotonic() < end:
@@ -187,7 +187,7 @@ class ConfigReconciler(Background):
         return False
 
     def _reconcile(self) -> bool:
-        """Update and report; True when everything is applied and reported."""
+        """Run the callbacks that need it and report progress. Return True if everything is applied and reported."""
         with self._lock:
             targets = list(self._targets)
         try:

@@ -1,7 +1,8 @@
-"""Registers the schema of a type so that the releases of a program can run side by side.
+"""Schema registration that lets several releases of an application run side by side.
 
-The state machine compares documents literally, and wants a field for each key that is set. So the node decides before
-its proposal whether a schema is new, and adds the fields that only the program's former release has.
+The state machine compares documents literally, and requires a field for every key that is set. Before proposing a
+schema, the node therefore decides whether it is really new, and adds the fields that only the application's previous
+release has.
 """
 
 from __future__ import annotations
@@ -27,34 +28,34 @@ NEW_NAME_REMEDY: Final = (
     "otherwise correct or delete the value"
 )
 CONFIRM_SECONDS: Final = 2.0
-"""A program whose type is older than the cluster's waits this long for a quorum to confirm that."""
+"""How long a process whose type seems older than the cluster's waits for a quorum to confirm it."""
 _VERSION_TITLE: Final = re.compile(r"version (\d{1,10}) of the type", re.ASCII)
-"""A document has this title if the number under which it is stored is not the program's version."""
+"""Title of a document that is stored under a number other than the application's version."""
 _DECIMAL_PATTERN: Final = "^(?!^[-+.]*$)"
-"""Some versions of pydantic describe a `Decimal` with a pattern that begins like this."""
+"""Start of the pattern with which some versions of pydantic describe a `Decimal`."""
 _DROPPED: Final = "only an earlier version has this field"
-"""The keyword `deprecated` has this value in a field that was kept for the program's former release."""
+"""Value of the `deprecated` keyword in a field that was kept for the application's previous release."""
 _REMARKS: Final = ("title", "description", "default", "examples", "deprecated")
-"""These keywords do not say which values are valid."""
+"""Annotation keywords, which do not affect validation."""
 _LEFT_TO_THE_TYPE: Final = ("uniqueItems", "writeOnly", "readOnly")
-"""The nodes neither know nor need these keywords. A set, for example, drops repeated items when it is loaded."""
+"""Keywords that the nodes neither support nor need. A set, for example, drops duplicates when it is loaded."""
 
 log = logging.getLogger("raftcluster.config")
 
 
 def register_schema(host: Host, /, prefix: str, document: Value, version: int, deadline: float) -> int:
-    """Propose the schema, unless the cluster has it or a newer one. Return the version that is in force."""
+    """Propose the schema, unless the cluster already has it or a newer one. Return the version in effect."""
     check_key(prefix)
     if type(version) is not int or not 0 < version < 2**31:
         raise Rejected(f"{version!r:.40} is no version of a schema", subject=prefix, remedy="1, 2, 3, ...")
     pack_value(document, limits.CONFIG_INLINE_BYTES)
-    document = to_supported(document)  # A worker of an earlier release has not done this.
+    document = to_supported(document)  # Workers of earlier releases do not do this themselves.
     check_document(document, patterns=True)
     end = time.monotonic() + deadline
     kept: dict[str, Value] = {}
     known = _read_known(host, prefix)
     if known is not None and version_of(known) > version:
-        # The newer type may have been unregistered while this node was down. Without a quorum the program starts, too.
+        # The newer type may have been unregistered while this node was down. Without a quorum, start anyway.
         with suppress(Unavailable):
             known = _read_known(host, prefix, "linearizable", min(deadline / 2, CONFIRM_SECONDS))
     while known is None or not is_covered_by(known, document, version):
@@ -78,18 +79,18 @@ def register_schema(host: Host, /, prefix: str, document: Value, version: int, d
                 raise
             if name in proposed.document["properties"]:
                 raise InvalidValue(error.message, subject=error.subject, remedy=NEW_NAME_REMEDY) from error
-            # Only the rejection tells for certain that a dropped field is set, because callers go on changing keys.
+            # Only the rejection reliably shows that a dropped field is set, since keys can change concurrently.
             kept[name] = {**former, "deprecated": _DROPPED}
     return version_of(known)
 
 
 def unregister_schema(host: Host, prefix: str, deadline: float) -> int:
-    """Give the schema the version 0, so that any registration replaces it. Return the version that it had."""
+    """Set the schema's version to 0, so that any registration replaces it. Return its previous version."""
     check_key(prefix)
     end = time.monotonic() + deadline
     known = _read_known(host, prefix, "linearizable", deadline)
     while known is not None:
-        # Each key can then be deleted, because its value may be what keeps the earlier type from being registered.
+        # Require no field, so that any key whose value blocks registering the earlier type can be deleted.
         fields = {"properties": known.document["properties"]}
         if version_of(known) == 0 or _propose(host, _successor(known, prefix, 0, fields), end):
             return version_of(known)
@@ -98,7 +99,7 @@ def unregister_schema(host: Host, prefix: str, deadline: float) -> int:
 
 
 def version_of(schema: Schema) -> int:
-    """Return the version that the program has given its type. It is 0 if the type was unregistered."""
+    """Return the version under which the application registered the type, or 0 if it was unregistered."""
     match = _VERSION_TITLE.fullmatch(str(schema.document.get("title")))
     return int(match[1]) if match else schema.version
 
@@ -106,12 +107,13 @@ def version_of(schema: Schema) -> int:
 def _successor(known: Schema | None, prefix: str, version: int, document: dict[str, Value]) -> Schema:
     """Return the schema to propose for a version of a type.
 
-    The state machine takes only rising numbers. Once a type was unregistered, they are ahead of the program's versions,
-    and the title holds the version: after 1, 2, unregistering and 1 again, the number is 4.
+    The state machine accepts only increasing numbers. Once a type has been unregistered, these run ahead of the
+    application's versions, and the title holds the real version. For example, after registering 1 and 2, unregistering,
+    and registering 1 again, the number is 4.
     """
     number = version
     if known is not None:
-        # Another type with the same version gets the same number, which the state machine refuses.
+        # A different type with the same version gets the same number, so that the state machine rejects it.
         number = known.version if version_of(known) == version else max(version, known.version + 1)
     if number != version:
         document = {**document, "title": f"version {version} of the type"}
@@ -131,7 +133,7 @@ def _read_known(
 
 
 def _propose(host: Host, schema: Schema, end: float) -> bool:
-    """Return True if the schema is in force, and False if another process has stored a higher number meanwhile."""
+    """Propose the schema. Return True if it took effect, False if another process stored a higher number first."""
     with outside_once():
         number = host.propose(NAME, ["schema", *schema], deadline=max(end - time.monotonic(), 0.001))
     return bool(number == schema.version)
@@ -165,13 +167,13 @@ def _rules_by_field(document: Value) -> dict[str, Value]:
 
 
 def _rules(schema: dict[str, Value]) -> dict[str, Value]:
-    """Return the rules of a schema in one wording, because the versions of msgspec and pydantic each have their own."""
+    """Return a schema's rules in normal form, since each version of msgspec and pydantic spells them differently."""
     rules = {keyword: value for keyword, value in schema.items() if keyword not in _REMARKS}
     if "const" in rules:
         rules["enum"] = [rules.pop("const")]
     if "enum" in rules:
         rules.pop("type", None)
-    if "prefixItems" in rules:  # msgspec has changed its mind on whether an item with a default counts.
+    if "prefixItems" in rules:  # msgspec versions disagree on whether an item with a default counts.
         rules.pop("minItems", None)
     if rules.get("pattern", "").startswith(_DECIMAL_PATTERN):
         del rules["pattern"]
@@ -187,10 +189,10 @@ def _rules(schema: dict[str, Value]) -> dict[str, Value]:
 
 def _supported_keywords(schema: dict[str, Value]) -> dict[str, Value]:
     supported = {keyword: value for keyword, value in schema.items() if keyword not in _LEFT_TO_THE_TYPE}
-    # Only later versions of the libraries list the choices for a dict's keys. `typed_settings` has a rule for them.
+    # Only newer versions of the libraries list the allowed dict keys. `typed_settings` checks them instead.
     if isinstance(keys := schema.get("propertyNames"), dict) and keys.keys() & {"enum", "const"}:
         del supported["propertyNames"]
-    # The default of a secret belongs to its host. Other defaults, such as a tuple or infinity, are no values.
+    # A secret's default must stay on its host. Other defaults, such as a tuple or infinity, cannot be stored.
     if schema.get("writeOnly") or not _is_value(schema.get("default")):
         supported.pop("default", None)
     return supported
@@ -205,7 +207,7 @@ def _is_value(value: Value) -> bool:
 
 
 def _rewrite(schema: Value, change: Callable[[dict[str, Value]], dict[str, Value]]) -> Value:
-    """Apply `change` to a schema and to those within it. A field that is named like a keyword is not taken for one."""
+    """Apply `change` to a schema and its subschemas, without mistaking a field name for a keyword."""
     if not isinstance(schema, dict):
         return schema
     rewritten = dict(schema)

@@ -1,6 +1,6 @@
-"""The configuration in another process: its calls for workers and administrators.
+"""Remote access to the configuration: the calls for workers and administrators.
 
-A `config.*` call uses only `config` of its owner, in whose place a restricted client gets a `RestrictedConfig`.
+A `config.*` call uses only the `config` attribute of its owner, which is a `RestrictedConfig` for a restricted client.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CALLS: Final = CallTable(KINDS)
 
 
 def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
-    """Send [versions, revision], then each [key, value]. Together they may be larger than a frame."""
+    """Stream [versions, revision], then each [key, value], since together they may exceed a frame."""
     check_prefix(prefix)
     versions, values, revision = node.config._read_changed(prefix, known)  # noqa: SLF001
     return Items([(versions, revision), *values.items()])
@@ -50,9 +50,9 @@ def _read_values(owner: Any, /, prefix: str, node: str | None, consistency: Valu
 
 
 def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None) -> None:
-    """Take the error of a function that a worker gave to `apply`, and the revision that the worker has applied.
+    """Record the error of a worker's `apply` callback, and the revision that the worker has applied.
 
-    An empty `problem` says that its functions work. A worker of release 0.4 names no revision.
+    An empty `problem` means that the worker's callbacks succeed. A release 0.4 worker sends no revision.
     """
     if applied is not None:
         check_revision(applied)
@@ -60,14 +60,14 @@ def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None
 
 
 def _has_result(node: Any, *, ident: bytes) -> bool:
-    """Return True if the node keeps the result of a command with this request id."""
+    """Return whether the node has a stored result for the command with this request id."""
     check_request_id(ident)
     return bool(node.config._is_repetition(ident))  # noqa: SLF001
 
 
 CALLS.add(Call("has_result", api=_has_result, run=_has_result, is_brief=True, right="change"))
 
-# These serve the methods of `worker.WorkerConfig`.
+# Calls behind the methods of `worker.WorkerConfig`.
 CALLS.add(Call("config.schema", api=Config.register, run=_register_schema))
 CALLS.add(Call("config.values", api=Config.load, run=_read_values))
 CHANGED: Final = CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
@@ -75,7 +75,7 @@ CALLS.add(Call("config.problem", api=_problem, run=_problem, is_brief=True))
 
 
 class RemoteLocal(ApiPart):
-    """`Config.local` in another process: the node's own keys."""
+    """Remote proxy for `Config.local`, the node's own keys."""
 
     set, aset = CALLS.call("config.local.set", LocalConfig.set)
     delete, adelete = CALLS.call("config.local.delete", LocalConfig.delete)
@@ -88,10 +88,10 @@ def _by_key(entries: Sequence[Value]) -> Value:
 
 
 class RemoteConfig(ApiPart):
-    """`Node.config` in another process."""
+    """Remote proxy for `Node.config`."""
 
     def _type_checked(self, arguments: dict[str, Any]) -> dict[str, Value]:
-        """Return the arguments of `set`, `delete` or `transact` with a deadline, if their types accept them."""
+        """Check the arguments of `set`, `delete` or `transact` against the registered types, and add a deadline."""
         if "changes" in arguments:
             changes = arguments["changes"]
         else:
@@ -105,11 +105,11 @@ class RemoteConfig(ApiPart):
                 raise
         if arguments.get("deadline") is None:
             timeout = self._client.timeout
-            with suppress(TypeError, ValueError, OverflowError):  # Such arguments are refused when they are sent.
+            with suppress(TypeError, ValueError, OverflowError):  # Such arguments are rejected when they are sent.
                 size = len(pack(arguments))
                 if timeout is None:
                     return {**arguments, "deadline": default_deadline(size) / NODE_SHARE}
-                # Without a deadline, the node might pace the upload for longer than this client waits.
+                # Without a deadline, the node might throttle the upload for longer than this client waits.
                 if size > CONFIG_INLINE_BYTES and timeout < ANSWER_SECONDS:
                     return {**arguments, "deadline": timeout}
         return preparation.with_time_left(arguments)
@@ -170,8 +170,11 @@ class RemoteConfig(ApiPart):
         return False
 
     def check_types(self, changes: Sequence[Sequence[Value]]) -> None:
-        """Raise `InvalidValue` for changes that a type of this process does not accept. Only workers register types."""
+        """Raise `InvalidValue` for changes that a type registered in this process does not accept.
+
+        Only workers register types.
+        """
         self._check_types(changes, Preparation(self._client, None))
 
     def _check_types(self, changes: Sequence[Sequence[Value]], preparation: Preparation) -> None:
-        """Do as `check_types` does, and read the present values through `preparation`."""
+        """Hook for `check_types`, which reads the current values through `preparation`. By default a no-op."""

@@ -1,4 +1,4 @@
-"""The keys and values that the configuration accepts, and its errors.
+"""Validation of configuration keys and values, and the configuration's error classes.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -17,7 +17,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 
 CONFIG_KEY_BYTES: Final = 240
-"""A key may be this long, without the prefix of an override."""
+"""Maximum length of a key, excluding the prefix of an override."""
 
 assert core_limits.NAME_BYTES + CONFIG_KEY_BYTES + 16 <= core_limits.KEY_BYTES, (
     "The key of an override's version fits a row."
@@ -30,7 +30,7 @@ NODES: Final = "nodes"
 """The first segment of overrides: `nodes/NAME/KEY` overrides `KEY` on the node NAME."""
 
 KeyFilter = Callable[[str], bool]
-"""Returns True for the keys that a read is to include."""
+"""A predicate that selects the keys that a read includes."""
 
 _KEY: Final = re.compile(r"[a-z0-9_.-]+(?:/[a-z0-9_.-]+)*", re.ASCII)
 _PREFIX: Final = re.compile(r"[a-z0-9_./-]*", re.ASCII)
@@ -62,7 +62,7 @@ class CyclicValue(Rejected):
 
 
 class RevisionMismatch(Rejected):
-    """A condition of the change does not hold: the key was changed meanwhile."""
+    """A condition of the change does not hold, because the key was changed in the meantime."""
 
     code = "revision-mismatch"
 
@@ -80,7 +80,7 @@ class BlobMissing(Rejected):
 
 
 KINDS: Final = {each.code: each for each in Rejected.__subclasses__() if each.__module__ == __name__}
-"""The classes above by their codes."""
+"""This module's error classes, by code."""
 
 
 def check_key(key: Value) -> None:
@@ -121,19 +121,19 @@ def check_local_key(key: Value) -> None:
 
 
 def check_prefix(prefix: Value) -> None:
-    """Raise `Rejected` unless keys can begin with `prefix`, which may be empty."""
+    """Raise `Rejected` unless `prefix` is a valid key prefix. It may be empty."""
     if type(prefix) is not str or len(prefix) > core_limits.KEY_BYTES // 2 or not _PREFIX.fullmatch(prefix):
         raise Rejected(f"no key begins with {prefix!a:.300}", subject="prefix", remedy="a-z 0-9 _ . - and /")
 
 
 def check_revision(revision: Value) -> None:
-    """Raise `Rejected` unless `revision` is a whole number, not below 0."""
+    """Raise `Rejected` unless `revision` is a non-negative integer."""
     if type(revision) is not int or not 0 <= revision < 2**63:
         raise Rejected(f"{revision!a:.40} is no revision", subject="revision", remedy="a whole number from 0 on")
 
 
 def any_key(key: str) -> bool:
-    """Return True. As a `KeyFilter`, it includes all keys."""
+    """Return True. This is the `KeyFilter` that accepts every key."""
     return True
 
 
@@ -143,7 +143,7 @@ def is_local(key: str) -> bool:
 
 
 def shared_key(key: str) -> str:
-    """Return the key that `key` overrides, or itself."""
+    """Return the key that `key` overrides, or `key` itself if it is not an override."""
     return key.split("/", 2)[2] if key.startswith(f"{NODES}/") and key.count("/") > 1 else key
 
 
@@ -175,17 +175,17 @@ def _check_spelling(key: Value) -> None:
 
 
 def pack_value(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> bytes:
-    """Return `value` packed into at most `most` bytes. Raises `Rejected` if it is too large, or no valid value.
+    """Pack `value` into at most `most` bytes. Raise `Rejected` if it is too large or invalid.
 
-    A valid value consists of None, bool, int of 64 bits, finite float, str and bytes, and of lists and dicts of these.
-    The keys of a dict are str. It is nested less than `NESTING` deep, and has at most `CONFIG_VALUE_ITEMS` items.
+    A valid value consists of None, bool, 64-bit int, finite float, str and bytes, and lists and dicts of these. Dict
+    keys must be str. The value must be nested less than `NESTING` deep, and have at most `CONFIG_VALUE_ITEMS` items.
     """
     return weigh(value, most)[0]
 
 
 def weigh(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> tuple[bytes, int]:
     """Return the result of `pack_value`, and the number of items in the value."""
-    items = _count(value, 0, core_limits.NESTING - 4, set())  # commands put it into lists of their own
+    items = _count(value, 0, core_limits.NESTING - 4, set())  # commands nest the value in lists of their own
     try:
         packed = codec.pack(value)
     except (OverflowError, ValueError) as error:
@@ -196,9 +196,9 @@ def weigh(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> tuple[bytes, i
 
 
 def canonical(value: Value) -> bytes:
-    """Return bytes that are equal only for equal values.
+    """Return a canonical encoding of `value`, for testing equality.
 
-    `True` is not equal to 1 here, nor 1 to 1.0. The order of a dict's keys does not count.
+    `True`, 1 and 1.0 all encode differently. The order of a dict's keys is ignored.
     """
     return codec.pack(_sorted(value))
 
@@ -210,7 +210,7 @@ def _sorted(value: Value) -> Value:
 
 
 def check_note(author: Value, reason: Value) -> None:
-    """Raise `Rejected` unless author and reason are text of at most 1 KiB together."""
+    """Raise `Rejected` unless `author` and `reason` are strings of at most 1 KiB in total."""
     if type(author) is not str or type(reason) is not str or len(author) + len(reason) > core_limits.KIB:
         raise Rejected("author and reason take text, at most 1 KiB together", subject="reason")
     try:
@@ -220,9 +220,12 @@ def check_note(author: Value, reason: Value) -> None:
 
 
 def _count(value: Value, items: int, depth: int, above: set[int]) -> int:
-    """`items` and those of `value`, which may be any Python object. `above` has the ids of the containers around it."""
+    """Validate `value`, which may be any Python object, and return `items` plus the number of items in it.
+
+    `above` holds the ids of the enclosing containers, to detect cycles.
+    """
     items += 1
-    if items > limits.CONFIG_VALUE_ITEMS:  # one that is shared counts each time
+    if items > limits.CONFIG_VALUE_ITEMS:  # a shared item counts once per occurrence
         raise ValueTooLarge(f"the value has more than {limits.CONFIG_VALUE_ITEMS} items", subject="value")
     if isinstance(value, list | dict):
         if id(value) in above:

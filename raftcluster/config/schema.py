@@ -1,12 +1,13 @@
-"""Validates values by schemas, which are a part of JSON Schema (draft 2020-12) with the additional type `bytes`.
+"""Validation of values against a subset of JSON Schema (draft 2020-12), extended with the type `bytes`.
 
-A document describes the keys below a prefix, as `{"properties": {name: schema, ...}, ...}`. So `antispam/threshold` is
-the property `threshold` in the document of `antispam`. A document with a keyword that is not supported here is refused.
+A document describes the keys below a prefix, as `{"properties": {name: schema, ...}, ...}`. For example,
+`antispam/threshold` is the property `threshold` in the document for `antispam`. A document with an unsupported keyword
+is rejected.
 
-`pattern` is checked by the node where a change is made, and not by `apply`. A regular expression may take very long,
-and its syntax depends on the version of Python.
+`pattern` is checked by the node on which a change is made, not by `apply`, because a regular expression can take very
+long and its syntax depends on the Python version.
 
-This module does no input or output.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from raftcluster.config import limits
 from raftcluster.config.rules import InvalidValue, canonical
 
 SCHEMA_STEPS: Final = 100_000
-"""Validating the values of one transaction by their schemas may take this many steps, which is 0.2 s."""
+"""Maximum number of steps for validating the values of one transaction, which amounts to 0.2 s."""
 
 assert limits.CONFIG_VALUE_ITEMS < SCHEMA_STEPS, "The largest value can be validated."
 
@@ -51,9 +52,9 @@ _SEGMENT: Final = re.compile(r"[a-z0-9_.-]+", re.ASCII)
 
 
 def check_document(document: Value, *, patterns: bool = False) -> None:
-    """Raise `InvalidValue` unless `document` describes settings.
+    """Raise `InvalidValue` unless `document` is a valid schema document for the settings below a prefix.
 
-    If `patterns` is set, also raise it for a regular expression that this Python cannot compile.
+    If `patterns` is true, also raise it for a regular expression that this Python version cannot compile.
     """
     if type(document) is not dict or type(document.get("properties")) is not dict:
         raise _invalid("a schema describes the settings below a prefix, by name")
@@ -66,14 +67,14 @@ def check_document(document: Value, *, patterns: bool = False) -> None:
 
 
 class Validation:
-    """One validation of one or several values, with or without patterns, in a limited number of steps."""
+    """State of one validation run over one or more values: whether to check patterns, and the step budget."""
 
     def __init__(self, *, patterns: bool = False) -> None:
         self.patterns = patterns
         self._steps_left = SCHEMA_STEPS
 
     def step(self) -> None:
-        """Raise `InvalidValue` when there were `SCHEMA_STEPS`: `apply` must not hold up the node."""
+        """Count one step. Raise `InvalidValue` beyond `SCHEMA_STEPS`, because `apply` must not stall the node."""
         self._steps_left -= 1
         if self._steps_left < 0:
             raise InvalidValue(
@@ -84,7 +85,7 @@ class Validation:
 
 
 def check_setting(document: Document, prefix: str, key: str, value: Value, validation: Validation) -> None:
-    """Raise `InvalidValue`, naming key, place and bound, unless `key` accepts `value`."""
+    """Raise `InvalidValue` unless `value` is valid for `key`. The message names the key, path and violated bound."""
     name = key.removeprefix(f"{prefix}/")
     schema = document["properties"].get(name)
     if schema is None:
@@ -96,7 +97,7 @@ def check_setting(document: Document, prefix: str, key: str, value: Value, valid
 
 
 def _problem(schema: Document, value: Value, validation: Validation) -> str | None:
-    """Return the first problem, beginning with its place in the value, or None when the value is valid."""
+    """Return the first validation problem, prefixed with its path in the value, or None if the value is valid."""
     validation.step()
     types = schema.get("type")
     if types is not None:
@@ -171,7 +172,7 @@ def _fields_problem(schema: Document, value: dict[str, Value], validation: Valid
 
 
 def _check_schema(schema: Value, place: str, patterns: bool) -> None:
-    """Raise `InvalidValue` unless `schema` describes one value."""
+    """Raise `InvalidValue` unless `schema` is a valid schema for a single value."""
     if type(schema) is not dict:
         raise _invalid(f"{place}: a schema is a dict, not {schema!a:.60}")
     for keyword, given in schema.items():

@@ -1,7 +1,7 @@
-"""Gives settings a type of the embedding program, which is a msgspec struct or a pydantic model.
+"""Typed settings, described by one of the application's msgspec structs or pydantic models.
 
-The type becomes a schema for all nodes: see `schema`. It also validates the changes that this process makes itself,
-because only the type knows the rules between its fields.
+The type is converted to a schema that all nodes enforce: see `schema`. The type itself also validates the changes made
+by this process, because only it knows the constraints between its fields.
 """
 
 from __future__ import annotations
@@ -30,41 +30,41 @@ _DESCRIBED: Final = (
     *(None, types.NoneType, bool, int, float, str, bytes, Any),
     *(list, tuple, dict, set, frozenset, Set, Sequence, Mapping, ..., typing.Union, types.UnionType),
 )
-"""A schema says all that there is to say about these parts of an annotation."""
+"""The parts of an annotation that a schema describes completely."""
 
 _KEYS_TITLE: Final = "a dict whose keys match "
-"""A field has this title, followed by a pattern. The nodes of all releases store a title, and `apply` ignores it."""
+"""Title prefix that precedes the pattern for a dict's keys. All releases store titles, and `apply` ignores them."""
 _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 _PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
-"""Unlike msgspec, pydantic also reads a key with leading zeros, or of any length."""
+"""Pattern for integer keys in pydantic, which, unlike msgspec, accepts leading zeros and any length."""
 _RAISE_VERSION: Final = "if the program's type allows this now, register it with a higher version"
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
-"""Does what `read_values` does at the node."""
+"""A function that runs `read_values` on the node."""
 
 _CLUSTER: Final = ""
-"""This stands in place of a node's name for the values of the whole cluster."""
+"""Placeholder node name for the cluster-wide values."""
 _Layers = dict[str, dict[str, Value]]
-"""Holds the overrides below one prefix by node and by field, and the cluster's values under `_CLUSTER`."""
+"""The values below one prefix, by node and then by field: overrides, and the cluster's values under `_CLUSTER`."""
 
 log = logging.getLogger("raftcluster.config")
 
 
 class TypedSettings:
-    """The types that this process has registered. Any thread may use it."""
+    """The settings types that this process has registered. Thread-safe."""
 
     def __init__(
         self,
         register: Callable[[str, Value, int, float], int],
         values: ReadValues,
     ) -> None:
-        """The arguments are `register_schema` and `read_values` at the node, which may run in another process."""
+        """Create the registry. The arguments run `register_schema` and `read_values` on the node, possibly remotely."""
         self._register = register
         self._values = values
         self._models: dict[str, type] = {}
 
     def register(self, prefix: str, model: type, version: int, deadline: float) -> int:
-        """See `Config.register`."""
+        """Register `model` as the type of the keys below `prefix`. See `Config.register`."""
         version = self._register(prefix, document_of(model), version, deadline)
         self._models[prefix] = model
         if parsed := parsed_fields(model):
@@ -84,7 +84,7 @@ class TypedSettings:
         return prefix in self._models
 
     def load(self, prefix: str, node: str | None, consistency: Consistency = "local") -> Any:
-        """See `Config.load`."""
+        """Return the values below `prefix` as an instance of the registered type. See `Config.load`."""
         model = self._models.get(prefix)
         if model is None:
             raise Rejected(f"no type was registered for {prefix}", subject=prefix, remedy="register it first")
@@ -103,7 +103,7 @@ class TypedSettings:
         """Raise `InvalidValue` unless the types accept `changes`. Malformed changes are left to `Config.transact`.
 
         `read_overrides` waits until the node has caught up with the cluster, and returns the keys of all overrides.
-        `is_member` takes the name of a node.
+        `is_member` returns whether the node with a given name is a member.
         """
         touched: dict[str, list[Sequence[Value]]] = {}
         for change in changes:
@@ -123,7 +123,7 @@ class _Place(NamedTuple):
     """The parts of a setting's key."""
 
     node: str
-    """This is `_CLUSTER` unless the key is an override."""
+    """The node that the override is for, or `_CLUSTER` if the key is not an override."""
     prefix: str
     name: str
 
@@ -167,11 +167,11 @@ def _check_on_all_nodes(
         return ""
 
     for node in sorted(addressed):
-        # A host may get its overrides before it joins, and lose them one by one after it has left.
+        # A host's overrides may be set before it joins, and deleted one by one after it has left.
         if (problem := problem_on(node, after)) and (node in given_values or is_member(node)):
             raise InvalidValue(problem, subject=prefix)
     for node in sorted(after.keys() - addressed):
-        # A node whose values are invalid already must not block the changes for all the others.
+        # A node whose values are already invalid must not block changes for all other nodes.
         if (problem := problem_on(node, after)) and not problem_on(node, before):
             problem = f"{problem}, with the overrides of {node}"
             remedy = f"change or delete the keys below {override(node, prefix)}/"
@@ -183,7 +183,8 @@ def _check_on_all_nodes(
 def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Callable[[str], bool]) -> None:
     """Raise `InvalidValue` unless the cluster's schemas accept `changes`.
 
-    Where this process `has_type` for a prefix, that type judges the keys of dicts. It may allow more than the schema.
+    If this process has a type for a prefix (`has_type`), dict keys are left to that type, which may allow more than the
+    schema.
     """
 
     def read(tables: ReadTables, now: int) -> list[Schema | None]:
@@ -212,9 +213,10 @@ def check_required(
     is_member: Callable[[str], bool],
     deadline: float,
 ) -> None:
-    """Raise `InvalidValue` if `changes` take the value of a field without a default from the cluster or a member.
+    """Raise `InvalidValue` if `changes` would leave the cluster or a member without a value for a required field.
 
-    Where this process `has_type` for a prefix, that type judges instead. It may have got a default since.
+    If this process has a type for a prefix (`has_type`), that type decides instead, since the field may have gained a
+    default.
     """
     keys = (str(change[1]) for change in changes if change[0] == "delete")
     deleted = [key for key in keys if not has_type(_place_of(key).prefix)]
@@ -243,9 +245,9 @@ def check_required(
 
 
 def read_values(host: Host, /, prefix: str, node: str | None, consistency: Consistency) -> dict[str, Value]:
-    """Return the values below `prefix` that apply on `node`, by their names.
+    """Return the values below `prefix` that are in effect on `node`, by field name.
 
-    None stands for this node, and "" for the cluster's values without any override.
+    For `node`, None means this node, and "" the cluster's values without any overrides.
     """
     node = host.name if node is None else node
 
@@ -278,7 +280,7 @@ def document_of(model: type) -> dict[str, Value]:
             schema = model.model_json_schema()  # type: ignore[attr-defined]
         else:
             raise InvalidValue(f"{model!r:.80} is no msgspec struct and no pydantic model", subject="schema")
-    except (NameError, TypeError, ValueError, RuntimeError) as error:  # a field's type has no schema, or is not defined
+    except (NameError, TypeError, ValueError, RuntimeError) as error:  # a field's type is undefined or has no schema
         raise InvalidValue(
             f"{model!r:.80} has no schema: {' '.join(str(error).split())[:300]}", subject="schema"
         ) from error
@@ -296,20 +298,20 @@ def document_of(model: type) -> dict[str, Value]:
 
 
 def _may_fill_in_fields(model: Any) -> bool:
-    """Return True if a pydantic model has a validator that sees its values before their fields are checked."""
+    """Return whether a pydantic model has a validator that runs before its fields are checked."""
     return any(each.info.mode != "after" for each in model.__pydantic_decorators__.model_validators.values())
 
 
 class _KeyedDict(NamedTuple):
-    """A dict whose keys are integers or choices. The libraries' schemas allow any text for those."""
+    """A dict type whose keys are integers or choices. The libraries' schemas allow any string for such keys."""
 
     key_pattern: str
     values: Any
-    """The annotation of its values."""
+    """The annotation of the dict's values."""
 
 
 def _keyed_dict(annotation: Any) -> _KeyedDict | None:
-    """Return what is known about the annotation if it is such a dict, which may be optional."""
+    """Return a `_KeyedDict` if the annotation is a (possibly optional) dict with integer or choice keys."""
     kind = typing.get_origin(annotation)
     arguments = [each for each in typing.get_args(annotation) if each is not types.NoneType]
     if kind is typing.Annotated or (kind in (typing.Union, types.UnionType) and len(arguments) == 1):
@@ -321,7 +323,7 @@ def _keyed_dict(annotation: Any) -> _KeyedDict | None:
         return _KeyedDict(_INTEGER_PATTERN, values)
     if isinstance(keys, type) and issubclass(keys, enum.Enum):
         if any("_missing_" in vars(each) for each in keys.__mro__ if each.__module__ != "enum"):
-            return None  # The enum takes further spellings.
+            return None  # The enum accepts additional spellings.
         choices = [each.value for each in keys]
     elif typing.get_origin(keys) is typing.Literal:
         choices = list(typing.get_args(keys))
@@ -333,14 +335,14 @@ def _keyed_dict(annotation: Any) -> _KeyedDict | None:
 
 
 def _annotations(model: Any) -> dict[str, Any]:
-    """Return the annotations of the fields by the names that they have in the configuration."""
+    """Return the annotations of the model's fields, keyed by their names in the configuration."""
     if _inherits(model, "pydantic", "BaseModel"):
         return {field.alias or name: field.annotation for name, field in model.model_fields.items()}
     return {field.encode_name: field.type for field in sys.modules["msgspec"].structs.fields(model)}
 
 
 def parsed_fields(model: Any) -> list[str]:
-    """Return the fields that have a type such as `date`, of which a schema knows only that it is a text."""
+    """Return the fields with a type such as `date`, which a schema can describe only as a string."""
     found = []
     for name, annotation in _annotations(model).items():
         keyed = _keyed_dict(annotation)
@@ -358,26 +360,26 @@ def _is_parsed(annotation: Any) -> bool:
         return False
     if _inherits(kind, "pydantic", "BaseModel") or _inherits(kind, "msgspec", "Struct"):
         return any(map(_is_parsed, _annotations(kind).values()))
-    if kind in (dict, Mapping) and arguments and arguments[0] not in (str, Any):  # All keys are stored as texts.
+    if kind in (dict, Mapping) and arguments and arguments[0] not in (str, Any):  # All keys are stored as strings.
         return True
     return kind not in _DESCRIBED or any(map(_is_parsed, arguments))
 
 
 def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
-    """Return a `model` with these values by name, and its defaults.
+    """Build an instance of `model` from `values`, using defaults for the missing fields.
 
-    Raises `InvalidValue` with the model's own message.
+    Raises `InvalidValue` with the model's own message if validation fails.
     """
     if (names := _only_names(model)) is not None:  # The other values belong to another version of the type.
         values = {name: value for name, value in values.items() if name in names}
-    invalid: type[Exception] = ValueError  # This is the base of pydantic's error, but only lately of msgspec's.
+    invalid: type[Exception] = ValueError  # The base of pydantic's error, and of msgspec's only in recent versions.
     try:
         if _inherits(model, "msgspec", "Struct"):
             import msgspec
 
             invalid = msgspec.ValidationError
             return msgspec.convert(dict(values), model, str_keys=True)
-        # The schema has checked the kinds. A strict model would take no list for a set, and no text for a secret.
+        # The schema has checked the types. A strict model would reject a list for a set, or a string for a secret.
         return model.model_validate(dict(values), strict=False)
     except (ValueError, invalid) as error:
         problem = " ".join(_describe(error).split())[:500]
@@ -386,7 +388,7 @@ def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
 
 @lru_cache
 def _only_names(model: Any) -> frozenset[str] | None:
-    """Return the names of the fields if the type forbids all others, and otherwise None."""
+    """Return the field names if the model forbids extra fields, and otherwise None."""
     if _inherits(model, "msgspec", "Struct"):
         forbids_others = model.__struct_config__.forbid_unknown_fields
     else:
@@ -395,23 +397,23 @@ def _only_names(model: Any) -> frozenset[str] | None:
 
 
 def _describe(error: Any) -> str:
-    """Return the message of a failed validation. That of pydantic would quote the values, which may be secrets."""
+    """Return the message for a validation error. Pydantic's own would quote the values, which may be secret."""
     if not _inherits(type(error), "pydantic", "ValidationError"):
         return str(error)
     return "; ".join(f"{'.'.join(map(str, problem['loc']))} {problem['msg']}" for problem in error.errors())
 
 
 def _inherits(model: object, library: str, base: str) -> bool:
-    """Return True for a subclass of the library's class `base`.
+    """Return whether `model` is a subclass of the class `base` in `library`.
 
-    The library was imported, if the program has such a class.
+    The library is not imported here: if the application has such a class, it has already imported it.
     """
     module = sys.modules.get(library)
     return module is not None and isinstance(model, type) and issubclass(model, getattr(module, base))
 
 
 def _resolve(schema: Any, definitions: Mapping[str, Any], above: tuple[str, ...]) -> Any:
-    """`schema` without references, and with the type `bytes`, which JSON has as text."""
+    """Return `schema` with its references inlined, and with JSON's binary strings replaced by the type `bytes`."""
     if isinstance(schema, list):
         return [_resolve(each, definitions, above) for each in schema]
     if not isinstance(schema, dict):

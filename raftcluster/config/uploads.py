@@ -1,4 +1,4 @@
-"""The upload of large values, before the change that sets them: see `blobs`."""
+"""Upload of large values ahead of the change that sets them. See `blobs`."""
 
 from __future__ import annotations
 
@@ -21,48 +21,51 @@ from raftcluster.internal.upload_pace import LAN_SECONDS, PEERS_SECONDS, UploadP
 from raftcluster.machine import ReadTables
 
 ROOM: Final = core_limits.OPERATION_BYTES - 4 * core_limits.KIB
-"""The bytes in a command for keys, values and conditions."""
+"""Bytes available in a command for keys, values and conditions."""
 UPLOAD_STALL_SECONDS: Final = 10.0
-"""An upload without a deadline fails when it has not advanced for this long."""
+"""Time without progress after which an upload that has no deadline fails."""
 HURRY_SECONDS: Final = 30.0
-"""With less time until its caller's deadline, an upload goes as fast as it can."""
+"""Throttling stops when less than this much time is left until the caller's deadline."""
 FULL_LINE_SIGHTINGS: Final = 3
-"""A short line counts as thin once it has been seen full this often. A pause of a host looks the same, but once."""
+"""Number of times a nearby link must be seen congested before it counts as slow.
+
+A pause of a host looks the same as congestion, but only once.
+"""
 SIGHTING_SECONDS: Final = 2 * core_limits.PING_SECONDS
-"""The least time between two sightings, so that they do not rest on the same ping."""
+"""Minimum time between two sightings of congestion, so that they are not based on the same ping."""
 PIECES_FIELD: Final = "pieces"
-"""The field of the hello by which a node announces that it supports pieces."""
+"""The hello field with which a node announces that it supports pieces."""
 FEATURE_SECONDS: Final = 3.0
-"""An upload waits this long for the members to enable pieces. Otherwise it sends whole parts."""
+"""How long an upload waits for the members to enable pieces before it falls back to whole parts."""
 _REUSE_SECONDS: Final = 2.0
-"""A value that expires sooner is uploaded again."""
+"""Minimum remaining lifetime for reusing a stored value. One that expires sooner is uploaded again."""
 
 
 class Peers(NamedTuple):
-    """What an upload needs of the other members. The defaults suit a node that has none."""
+    """Callbacks through which an upload learns about the other members. The defaults suit a single node."""
 
     distance: Callable[[], float] = lambda: 0.0
-    """Returns the present round trip to the farthest linked member that is not an observer, in seconds."""
+    """Returns the current round-trip time in seconds to the farthest linked member that is not an observer."""
     least_distance: Callable[[], float] = lambda: 0.0
-    """Like `distance`, but by each line's least round trip, which neither a queue nor a pause of a host lengthens."""
+    """Like `distance`, but uses each link's minimum round trip, which queueing and host pauses do not inflate."""
     wait: Callable[[float], None] = lambda deadline: None
-    """See `TickHost.wait_for_lines`."""
+    """Waits for the members to catch up. See `TickHost.wait_for_lines`."""
     has_pieces: Callable[[], bool] = lambda: False
-    """Returns True if the cluster has enabled pieces."""
+    """Returns whether the cluster has enabled uploading a part in pieces."""
     request_pieces: Callable[[float], None] = lambda deadline: None
     """Enables pieces if all members support them. Raises as `Members.enable_feature` does."""
 
 
 class Upload:
-    """Uploads the large values of one change."""
+    """The upload of the large values of one change."""
 
     def __init__(self, host: Host, peers: Peers, end: float) -> None:
-        """`end` is the caller's deadline by the monotonic clock. It is infinite if the caller has set none."""
+        """Create the upload. `end` is the caller's deadline on the monotonic clock, or infinity if there is none."""
         self._host = host
         self._peers = peers
         self._end = end
         self._pace = UploadPace(limits.CONFIG_PART_BYTES)
-        # How often a round trip was long. A short but thin line has a long one only while it is full.
+        # How often a long round trip was seen. A nearby but slow link has one only while it is congested.
         self._sightings = 0
         self._sighted_at = -math.inf
         self._has_requested_pieces = False
@@ -70,10 +73,10 @@ class Upload:
     def replace_large(
         self, changes: Sequence[Sequence[Value]], packed: Mapping[int, bytes], taken: int
     ) -> list[list[Value]]:
-        """Upload the values that do not fit into the command. Return the changes, with digests in their place.
+        """Upload the values that do not fit in the command, and return the changes with digests in their place.
 
-        `packed` has the values by the positions of their changes. `taken` is the number of bytes that the command needs
-        for other things. Raises `Unavailable` if the upload stalls or misses the deadline.
+        `packed` maps the position of each change to its packed value. `taken` is the number of bytes that the rest of
+        the command needs. Raises `Unavailable` if the upload stalls or misses the deadline.
         """
         sent = [list(each) for each in changes]
         room = ROOM - taken - sum(len(each[1]) + 48 for each in sent)
@@ -127,11 +130,14 @@ class Upload:
             self._sighted_at = now
 
     def _enable_pieces(self) -> bool:
-        """Return True if pieces can be sent. They rule out a downgrade, so only firm evidence requests them."""
+        """Return whether pieces can be sent, first requesting the feature if the link is clearly slow.
+
+        Enabling pieces rules out a downgrade, so they are requested only on firm evidence.
+        """
         is_needed = self._sightings >= FULL_LINE_SIGHTINGS or self._peers.least_distance() >= LAN_SECONDS
         if is_needed and not self._has_requested_pieces:
             self._has_requested_pieces = True
-            with suppress(Rejected, Unavailable, OutcomeUnknown):  # A member has not answered in time.
+            with suppress(Rejected, Unavailable, OutcomeUnknown):  # A member did not respond in time.
                 self._peers.request_pieces(FEATURE_SECONDS)
         return self._peers.has_pieces()
 
@@ -139,7 +145,7 @@ class Upload:
         has_deadline = math.isfinite(self._end)
         end = self._end if has_deadline else time.monotonic() + UPLOAD_STALL_SECONDS
         while (left := end - time.monotonic()) > 0:
-            with suppress(OutcomeUnknown), outside_once():  # These commands may be applied twice.
+            with suppress(OutcomeUnknown), outside_once():  # These commands are idempotent.
                 self._host.propose(NAME, command, deadline=min(left, UPLOAD_STALL_SECONDS))
                 return
         if has_deadline:

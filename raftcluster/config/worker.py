@@ -1,4 +1,4 @@
-"""The configuration in a worker, with the calls that take a type or a function: these stay in the worker's process."""
+"""The configuration API in a worker, including the methods that accept a type or callback and so run locally."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ POLL_SECONDS: Final = 0.5
 
 
 class WorkerConfig(RemoteConfig):
-    """`Node.config` in a worker."""
+    """`Node.config` as seen from a worker."""
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
@@ -37,24 +37,24 @@ class WorkerConfig(RemoteConfig):
         self._reconciler = _PollingReconciler(client)
 
     def register(self, prefix: str, model: type, *, version: int = 1, deadline: float = 10.0) -> int:
-        """See `Config.register`."""
+        """Register a type whose fields are the keys below a prefix. See `Config.register`."""
         return self._typed.register(prefix, model, version, deadline)
 
     def load(self, prefix: str, *, node: str | None = None, consistency: Consistency = "local") -> Any:
-        """See `Config.load`. This worker must have registered the type."""
+        """Return the values below `prefix` as an instance of the type this worker registered. See `Config.load`."""
         return self._typed.load(prefix, node, consistency)
 
     aregister = twin(register)
     aload = twin(load)
 
     def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
-        """Have a function called with the values below a prefix, as `Config.apply` does.
+        """Register a callback that receives the values below a prefix, as `Config.apply` does.
 
-        It runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged here, and raise
-        the node's alarm `config`.
+        The callback runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged in the
+        worker, and raise the node's `config` alarm.
         """
         check_prefix(prefix)
-        self._client.connection()  # A closed worker is refused now, not on that thread.
+        self._client.connection()  # If the worker is closed, fail here rather than on the callback thread.
         check_not_async("apply", apply)
         self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
 
@@ -76,15 +76,15 @@ class WorkerConfig(RemoteConfig):
         except Unavailable:
             if time.monotonic() - started >= seconds:
                 raise
-        # The change may wait longer for a quorum than a read can. It is then checked against what the node has.
+        # The change may wait longer for a quorum than a read can, so fall back to the node's local state.
         return preparation.read("config.keys", prefix=f"{NODES}/")
 
     def close(self) -> None:
-        """End the calls of `apply`; `Worker.close` does it."""
+        """Stop the `apply` callbacks. Called by `Worker.close`."""
         self._reconciler.close()
 
     def on_fork(self) -> None:
-        """Leave the functions of `apply` to the parent, which has their thread."""
+        """Drop the `apply` callbacks in a forked child. They stay with the parent, which has their thread."""
         self._reconciler = _PollingReconciler(self._client)
 
     def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
@@ -93,7 +93,7 @@ class WorkerConfig(RemoteConfig):
                 self._client.call("config.schema", prefix=prefix, document=document, version=version, deadline=deadline)
             )
         except InvalidValue as error:
-            # A node of an earlier release takes another wording of the same type for another type.
+            # Nodes of earlier releases mistake a differently spelled schema of the same type for another type.
             if error.subject == prefix:
                 for each in self.schemas():
                     known = Schema(each["prefix"], each["version"], each["document"])
@@ -107,7 +107,7 @@ def _read_values(call: Callable[..., Value], prefix: str, node: str | None, cons
 
 
 class _PollingReconciler(ConfigReconciler):
-    """Asks for the revision at intervals: at a node of release 0.2, a watch would take a thread for each worker."""
+    """Reconciler that polls the revision, since on a release 0.2 node a watch would cost a thread per worker."""
 
     def __init__(self, client: StreamClient) -> None:
         confirm = partial(client.call, "config.revision", consistency="linearizable")
@@ -120,12 +120,12 @@ class _PollingReconciler(ConfigReconciler):
         is_applied = super()._reconcile()
         applied = None if self._reported is None else self._reported[0]
         try:
-            # This is sent after every attempt, because the node forgets an error that is not repeated.
+            # Report after every attempt, because the node forgets an error that is not repeated.
             with suppress(NodeTooOld):
                 self._client.call(
                     "config.problem", worker=self._id, problem="; ".join(self.problems()), applied=applied
                 )
-        except RaftclusterError:  # The node is down, so the next step tries again.
+        except RaftclusterError:  # The node is down; retry on the next step.
             return False
         return is_applied
 
@@ -138,7 +138,7 @@ class _PollingReconciler(ConfigReconciler):
         while not self._wake.wait(POLL_SECONDS) and time.monotonic() < end:
             before = self._revision
             self._revision = None
-            with suppress(RaftclusterError):  # The node is down; its return counts as a change.
+            with suppress(RaftclusterError):  # The node is down; treat its return as a change.
                 self._revision = self._client.call("config.revision")
             if self._revision not in (None, before):
                 self._catch_up()  # The node may have restarted.

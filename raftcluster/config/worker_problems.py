@@ -1,7 +1,7 @@
-"""Keeps the errors of the functions that a node's workers gave to `config.apply`, and how far they have got.
+"""Tracking of the errors and progress of the `config.apply` callbacks in a node's workers.
 
-A worker repeats its error after each attempt. So the error of a worker that has ended is forgotten after a while, and a
-restarted node learns of it again.
+A worker reports its error again after each attempt. The error of a worker that has exited therefore expires after a
+while, and a restarted node learns of current errors again.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftcluster.config.reconciler import PROBLEM_LENGTH, RETRY_MOST_SECONDS
 
 KEPT_SECONDS: Final = 3 * RETRY_MOST_SECONDS
 KEPT_WORKERS: Final = 64
-"""The errors of this many workers are kept. The oldest one makes room for a new one."""
+"""Maximum number of workers whose errors are kept. On overflow, the oldest error is dropped."""
 
 
 class _Problem(NamedTuple):
@@ -24,17 +24,17 @@ class _Problem(NamedTuple):
 
 
 class WorkerProblems:
-    """Has the latest error of each worker. Times are seconds of a monotonic clock. Any thread may call it."""
+    """The latest error of each worker. Times are in seconds on a monotonic clock. Thread-safe."""
 
     def __init__(self, on_progress: Callable[[], None] = lambda: None) -> None:
-        """`on_progress` is called whenever a worker has named its revision."""
+        """Create an empty record. `on_progress` is called whenever a worker reports its revision."""
         self._on_progress = on_progress
         self._newest_applied = 0
         self._lock = threading.Lock()
         self._problems: dict[str, _Problem] = {}
 
     def note(self, now: float, worker: str, text: str, applied: int | None = None) -> None:
-        """Replace the error of a worker that has `applied` this revision. An empty text says that it has no error."""
+        """Record a worker's current error, or "" for none, and the revision that it has `applied`."""
         with self._lock:
             self._problems.pop(worker, None)
             if text:
@@ -46,9 +46,9 @@ class WorkerProblems:
             self._on_progress()
 
     def progress(self, now: float) -> tuple[int, str]:
-        """Return the revision and the error of the failing worker that trails most, or else the newest revision.
+        """Return the revision and error of the failing worker that lags furthest, or else the newest revision.
 
-        A worker without an error holds nothing back, because it may have ended.
+        A worker without an error does not hold the revision back, because it may have exited.
         """
         with self._lock:
             present = [problem for problem in self._problems.values() if now < problem.until]
@@ -56,6 +56,6 @@ class WorkerProblems:
             return min(failing, default=(self._newest_applied, ""))
 
     def texts(self, now: float) -> list[str]:
-        """Return the present errors. One that several workers have appears once."""
+        """Return the current error messages, without duplicates."""
         with self._lock:
             return sorted({each.text for each in self._problems.values() if now < each.until})
