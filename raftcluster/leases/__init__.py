@@ -1,5 +1,5 @@
-"""Leases, `node.lease`: a job that every node has scheduled runs on one node at a time.
+"""Leases, `node.lease`: they let a job that is scheduled on every node run on only one node at a time.
 
-Begin with `machine`, which grants leases in cluster time. `api` acquires one, and `holder` renews it and gives it up
-in time. Every acquisition is a log entry, so a lease is no lock for short critical sections.
+Start with `machine`, which grants leases in cluster time. `api` acquires a lease, and `holder` renews it and gives it
+up in time. Every acquisition is a log entry, so leases are not suitable as locks for short critical sections.
 """

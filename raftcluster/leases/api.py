@@ -1,4 +1,4 @@
-"""The API for leases, which programs reach as `node.lease`. `holder` has the `Lease` that it returns."""
+"""The lease API, available to applications as `node.lease`. The `Lease` that it returns is in `holder`."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from raftcluster.leases.machine import NAME, Tenure, check_name, check_times, re
 from raftcluster.machine import ReadTables
 
 LEASE_SECONDS: Final = 15.0
-"""The default TTL of a lease survives some missed renewals and a change of the leader."""
+"""Default TTL of a lease, long enough to survive a few missed renewals and a leader change."""
 
 
 class Leases:
-    """Gives out leases, each of which has at most one holder in the cluster. Programs reach it as `node.lease`.
+    """Factory for leases, each of which has at most one holder in the cluster. Available as `node.lease`.
 
-    If several processes schedule the same job, on one host or on several, the process that gets the lease runs the job.
-    The other processes get `LeaseHeld`:
+    If several processes schedule the same job, on one host or on several, the process that acquires the lease runs the
+    job. The other processes get `LeaseHeld`:
 
         with node.lease("nightly-scan", seconds=30, at_least=600) as lease:
             for mailbox in mailboxes:
@@ -35,14 +35,14 @@ class Leases:
         async with node.lease("nightly-scan", on_lost=lambda why: loop.call_soon_threadsafe(task.cancel)) as lease:
             await scan(fence=lease.token)
 
-    Any thread may call the methods, but not a callback on the node's tick thread, because they wait.
+    The methods may be called from any thread, but they block, so not from a callback on the node's tick thread.
     """
 
     def __init__(self, host: Host, lines: Lines | None = None) -> None:
         self._host = host
         self._followers = Followers()
         self._acquired: set[tuple[str, object]] = set()
-        self.lines = lines or Lines()  # A worker brings its own, which learn of changes through its connection.
+        self.lines = lines or Lines()  # A worker passes its own, which its connection notifies of changes.
         host.on_apply(NAME, self._followers.signal)
         host.on_apply(NAME, self.lines.signal)
 
@@ -56,27 +56,28 @@ class Leases:
         on_lost: OnLost | None = None,
         strict: bool = False,
     ) -> Lease:
-        """Return a lease that is not acquired yet. Use it in `with`, or call its `acquire`.
+        """Return a lease that is not yet acquired. Use it in a `with` statement, or call its `acquire`.
 
-        A lease is not reentrant. A thread or task that asks for one that it holds is treated like any other.
+        Leases are not reentrant. A thread or task that requests a lease it already holds is treated like any other
+        contender.
 
         Args:
-            name: The name of the lease, which is the same on all nodes. It has up to 200 ASCII letters, digits and
-                `_ . / @ -`, and begins with a letter or digit.
+            name: The cluster-wide name of the lease: up to 200 ASCII letters, digits and `_ . / @ -`, starting with a
+                letter or digit.
             seconds: The lease's TTL. If its holder dies, the work stops for at most this long. The lease is renewed
                 after a third of the TTL.
-            at_least: The lease stays taken for this many seconds after it was acquired, even if it is released earlier.
-                Until then, even the process that has released it cannot acquire it again. So a process that starts a
-                little late does not run a short job a second time.
-            wait: The seconds for which `acquire` and `with` wait while another holder has the lease, or while the
-                cluster does not answer.
-            on_lost: It is called with the reason if the lease is lost while it is held. That happens at most 0.9 of the
-                TTL after the last renewal, and so before another holder can have it.
-            strict: If this is set, a `with` block whose lease was lost raises `LeaseLost` at its end, unless it raises
-                something else. Otherwise the block ends as usual, and the log has a warning.
+            at_least: Minimum time in seconds for which the lease stays taken once acquired, even if it is released
+                earlier. Until then, not even the process that released it can reacquire it. This keeps a process that
+                starts slightly late from running a short job a second time.
+            wait: How many seconds `acquire` and `with` wait while someone else holds the lease or the cluster does not
+                respond.
+            on_lost: Called with the reason if the lease is lost while held. This happens no later than 0.9 of the TTL
+                after the last renewal, and therefore before another holder can acquire it.
+            strict: If true, a `with` block whose lease was lost raises `LeaseLost` on exit, unless it is already
+                raising another exception. Otherwise the block exits normally, and a warning is logged.
 
         Raises:
-            Rejected: The name or a time is invalid, or `on_lost` is a coroutine function.
+            Rejected: The name or a duration is invalid, or `on_lost` is a coroutine function.
         """
         forks.notice()
         check_name(name)
@@ -88,12 +89,12 @@ class Leases:
         return self._followers.add(lease)
 
     def list(self, *, consistency: Consistency = "local") -> list[Tenure]:
-        """Return the leases that are held, in the order of their names.
+        """Return the leases that are currently held, sorted by name.
 
-        The list includes a lease that was released, if its `at_least` has not passed yet.
+        The list includes released leases whose `at_least` has not elapsed yet.
 
         Raises:
-            Unavailable: The node cannot give this `consistency`.
+            Unavailable: The node cannot provide this `consistency`.
         """
         found: list[Tenure] = []
         while True:
@@ -106,9 +107,9 @@ class Leases:
     alist = twin(list)  # noqa: A003
 
     def close(self) -> None:
-        """End all leases of this node and all waits for one, and notify the holders.
+        """End all of this node's leases, abort all waits for one, and notify the holders.
 
-        `Node.close` calls this. A second call does nothing.
+        Called by `Node.close`. Idempotent.
         """
         self.lines.close()
         self._followers.close()

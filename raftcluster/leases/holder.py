@@ -1,20 +1,20 @@
-"""The holder's side of a lease: a thread renews it, and the holder gives it up before another one can have it.
+"""The holder's side of a lease: a thread renews it, and the holder gives it up before anyone else can acquire it.
 
-The holder measures on its own CLOCK_BOOTTIME, which cannot be set, and which runs on while the machine is suspended. It
-measures from the moment *before* it asked; the TTL begins later than that, at the time of the log entry.
+The holder measures time on its own CLOCK_BOOTTIME, which cannot be set and keeps running while the machine is
+suspended. It measures from just *before* it sent the request; the TTL starts later, at the time of the log entry.
 
-Cluster time runs at most 5 % fast (`limits.CLOCK_SLEW`), also over a change of the leader. So a TTL T cannot have
-ended before T / 1.05 has passed here. The holder believes in the lease until 0.9 T (`limits.LEASE_BELIEF`). Half of the
-remaining tenth is for the slew. The other half, at least 50 ms, is for `on_lost`.
+Cluster time runs at most 5 % fast (`limits.CLOCK_SLEW`), even across a leader change, so a TTL T cannot expire before T
+/ 1.05 has elapsed locally. The holder considers the lease valid until 0.9 T (`limits.LEASE_BELIEF`). Half of the
+remaining tenth covers the slew. The other half, at least 50 ms, is for `on_lost`.
 
 Three cases are not covered:
 
-* A process stands still between looking at `held` and acting, as after SIGSTOP or in a frozen virtual machine.
-* All nodes that have heard the last leader restart. Cluster time may then leap by the delay of a message, and by 5 % of
-  the time since.
-* A majority restarts at once, and takes the time from its wall clocks.
+* A process is paused between checking `held` and acting, as by SIGSTOP or in a frozen virtual machine.
+* All nodes that heard from the last leader restart. Cluster time may then jump by one message delay, plus 5 % of the
+  time since.
+* A majority restarts simultaneously, and takes the time from its wall clocks.
 
-The fencing token is for these cases: whatever the job writes to refuses a token that is smaller than the greatest one
+The fencing token covers these cases: the resource that the job writes to rejects any token smaller than the largest one
 it has seen.
 """
 
@@ -47,11 +47,11 @@ from raftcluster.machine import ReadTables
 
 log = logging.getLogger("raftcluster.lease")
 
-LONGEST_WAIT: Final = 0.5  # the clock of `Event.wait` stands still while the machine is suspended
+LONGEST_WAIT: Final = 0.5  # the clock behind `Event.wait` stops while the machine is suspended
 RETRY_SECONDS: Final = 0.1
 
 OnLost = Callable[[str], None]
-"""This is called with the reason, on the lease's thread. It should stop the job within a twentieth of the TTL."""
+"""Called with the reason, on the lease's thread. It should stop the job within a twentieth of the TTL."""
 
 
 def boot_seconds() -> float:
@@ -60,13 +60,15 @@ def boot_seconds() -> float:
 
 
 class Lease:
-    """One holder's claim to a lease, as `node.lease(...)` returns it.
+    """One holder's claim to a lease, as returned by `node.lease(...)`.
 
-    While the lease is held, a thread renews it. That goes on until `release`, even if the program drops this object.
-    After a release or a loss, it may be acquired again. In a forked process it is not held: it stays with the parent.
+    While the lease is held, a thread renews it until `release` is called, even if the application drops this object.
+    After a release or a loss, it may be acquired again. A forked child does not hold the lease: it stays with the
+    parent.
 
     Only one thread at a time may use `acquire`, `release` and `with`. Any thread may use `held`, `check`, `token` and
-    `wait_lost`. From asyncio, use `aacquire`, `arelease` and `async with`, which wait in the loop, without a thread.
+    `wait_lost`. From asyncio, use `aacquire`, `arelease` and `async with`, which wait in the event loop without a
+    thread.
     """
 
     def __init__(
@@ -86,58 +88,59 @@ class Lease:
         self._host = host
         self._lines = lines or Lines(is_signalled=False)
         self._is_strict = strict
+        # (name, acquirer) of each held lease. Shared by all leases of one node or worker.
         self._acquired = set() if acquired is None else acquired
-        """The leases of one node or worker share this. It has the name and the acquirer of each one that is held."""
+        # The task or thread that acquired the lease, while it is held.
         self._acquirer: object = None
-        """This is the task or thread that has acquired the lease, while that is held."""
         self.name = name
         self._term = term
         self._at_least = at_least
         self._wait = wait
         self._on_lost = on_lost
         self._clock = clock
-        self._lock = threading.RLock()  # A signal's handler may close the node or worker.
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may close the node or worker.
         self._wake = Flag()
         self._lost = Flag()
         self._lost.set()
         self._token = 0
+        # Time on `clock` at which the holder stops considering the lease valid.
         self._until = 0.0
-        """At this time of `clock`, the holder stops believing in the lease."""
+        # When the current acquire request was first sent. A retry may receive the response to that first attempt.
         self._first_asked = 0.0
-        """At this time the present request for the lease was first sent. A repetition may get that one's answer."""
+        # When the in-flight renewal was requested, or None if there is none.
         self._asked: float | None = None
-        """This is the time at which the renewal that is under way was asked for, or None if there is none."""
         self._renew_at = 0.0
+        # Whether the lease table has changed since this lease was last looked up.
         self._table_changed = False
-        """This is true if the table of leases has changed since the lease was last looked up."""
         self._why = "it was never acquired"
         self._renewer: threading.Thread | None = None
+        # Resolved as the renewal thread's last step, so that a task can await its exit.
         self._renewer_end: Future[None] = Future()
-        """The last step of the renewing thread resolves this, so that a task can wait for it."""
         self._closed = False
+        # True from acquisition until the first call of `release`, even if the lease is lost in between.
         self._awaits_release = False
-        """True from an acquisition until the first call of `release`, also if the lease is lost in between."""
+        # True in a child that was forked while its parent held the lease.
         self._is_inherited = False
-        """True in a process that was forked while its parent held the lease."""
         forks.on_fork(self, Lease._on_fork)
 
     # ---- the holder's side
 
     @property
     def held(self) -> bool:
-        """True while the lease is held, as far as this host can know.
+        """True while the lease is held, as far as this host can tell.
 
-        A process may stand still just after it has looked. Use `token` to protect what the job writes against that.
+        The process may be paused right after checking this. Use `token` to protect the job's writes against that.
         """
         forks.notice()
         return not self._lost.is_set() and self._clock() < self._until
 
     @property
     def token(self) -> int:
-        """The fencing token: a number that is greater than that of every earlier holder.
+        """The fencing token: a number greater than that of every earlier holder.
 
-        Pass it to whatever the job writes to, which should refuse a smaller one than it has seen before. Reading it
-        raises `LeaseLost` if the lease is not held. A process that was forked while it was held can still read it.
+        Pass it to the resource that the job writes to, which should reject a token smaller than one it has already
+        seen. Reading it raises `LeaseLost` if the lease is not held. A child that was forked while the lease was held
+        can still read it.
         """
         if not self._is_inherited:
             self.check()
@@ -145,7 +148,7 @@ class Lease:
 
     @property
     def seconds_left(self) -> float:
-        """The seconds for which the lease is still held without another renewal, or 0 if it is not held."""
+        """Seconds for which the lease remains held without another renewal, or 0 if it is not held."""
         return 0.0 if self._lost.is_set() else max(0.0, self._until - self._clock())
 
     def check(self) -> None:
@@ -157,10 +160,10 @@ class Lease:
         """Wait until the lease is lost or released.
 
         Args:
-            seconds: The longest wait. By default there is no limit.
+            seconds: The timeout. By default there is none.
 
         Returns:
-            True if the lease is not held any more, and False if the time has passed first.
+            True if the lease is no longer held, False if the wait timed out.
         """
         refuse_waiting()
         return self._lost.wait(seconds)
@@ -168,25 +171,25 @@ class Lease:
     def acquire(self, *, wait: float | None = None) -> bool:
         """Acquire the lease.
 
-        A waiter is woken when the lease is released or ends. It goes on waiting through an election, a time without a
-        quorum, and a restart of a worker's node. A call to the cluster that is under way at the end may take until its
+        A waiter is woken when the lease is released or expires. It keeps waiting through an election, a loss of quorum,
+        and a restart of a worker's node. A cluster call that is in flight when the wait ends may run until its own
         deadline.
 
-        If a signal's handler raises meanwhile, as Ctrl-C does, a lease that the call has got is released. Without a
-        quorum, that lease ends with its TTL.
+        If a signal handler raises during the call, as on Ctrl-C, any lease that the call obtained is released. Without
+        a quorum, that lease expires after its TTL instead.
 
         Args:
-            wait: The seconds to wait while another holder has it. With 0 there is one attempt. The default is the
-                `wait` that was given to `node.lease`.
+            wait: Seconds to wait while someone else holds the lease. 0 makes a single attempt. Defaults to the `wait`
+                passed to `node.lease`.
 
         Returns:
-            True if the lease is held now. False if another holder has it, if the `at_least` of its last holder has not
-            passed, or if it was granted too late to be of use.
+            True if the lease is now held. False if someone else holds it, if its last holder's `at_least` has not
+            elapsed, or if it was granted too late to be useful.
 
         Raises:
-            Unavailable: There is no quorum at the end of the wait, or the node or worker was closed.
-            OutcomeUnknown: The lease may have been granted. It then stays taken for one TTL, without a holder.
-            Rejected: This object holds the lease already.
+            Unavailable: There is no quorum when the wait ends, or the node or worker was closed.
+            OutcomeUnknown: The lease may have been granted. If so, it stays taken for one TTL, without a holder.
+            Rejected: This object already holds the lease.
         """
         self._check_not_held()
         self._join()
@@ -196,14 +199,14 @@ class Lease:
             try:
                 return self._lines.wait(self.name, seconds, self._look, self._attempt)
             except BaseException:
-                if self.held:  # The caller will not learn that it has the lease, which would be renewed for ever.
+                if self.held:  # The caller will never learn that it holds the lease, which would be renewed forever.
                     self.release()
                 raise
 
     def release(self) -> bool:
-        """Give the lease up, so that it can be acquired again once `at_least` has passed.
+        """Release the lease, so that it can be acquired again once `at_least` has elapsed.
 
-        Without a quorum this raises nothing, and the lease ends with its TTL.
+        Without a quorum this does not raise, and the lease expires after its TTL.
 
         Returns:
             False if the lease was not held, and otherwise True.
@@ -226,9 +229,10 @@ class Lease:
             raise loss
 
     async def aacquire(self, *, wait: float | None = None) -> bool:
-        """Do the same as `acquire`, from asyncio. The tasks of one event loop that wait are served in their order.
+        """Async version of `acquire`. Waiting tasks of one event loop are served in order of arrival.
 
-        If the call is cancelled, a lease that it has got is released. Without a quorum, that lease ends with its TTL.
+        If the call is canceled, any lease that it obtained is released. Without a quorum, that lease expires after its
+        TTL instead.
         """
         self._check_not_held()
         await self._ajoin()
@@ -238,7 +242,7 @@ class Lease:
             return await self._lines.await_(self.name, seconds, self._alook, self._aattempt)
 
     async def arelease(self) -> bool:
-        """Do the same as `release`, from asyncio. The release is carried out even if the call is cancelled."""
+        """Async version of `release`. The release is carried out even if the call is canceled."""
         with self._releasing() as was_held:
             try:
                 if was_held:
@@ -269,7 +273,7 @@ class Lease:
         raise LeaseHeld(text, subject=self.name, remedy="skip the work, or pass wait= to wait for the lease")
 
     def _loss_to_raise(self) -> LeaseLost | None:
-        """Return the error for the end of a `with` block, if the lease is strict and has ended without a release."""
+        """Return the error to raise on leaving a `with` block, if the lease is strict and was lost before release."""
         if not self._is_strict or self.held or not self._awaits_release:
             return None
         text = f"{self.name} was lost before the end of its block: {self._why}"
@@ -278,27 +282,27 @@ class Lease:
     # ---- the node's side
 
     def signal(self) -> None:
-        """Note that the table of leases has changed. The node calls this on its tick thread."""
+        """Record that the lease table has changed. The node calls this on its tick thread."""
         if not self._lost.is_set():
             self._table_changed = True
             self._wake.set()
 
     def close(self) -> None:
-        """End the lease and notify its holder. The node calls this when it closes; a second call does nothing.
+        """End the lease and notify its holder. The node calls this when it closes. Idempotent.
 
         The lease is not released, because the job may still be running.
         """
-        # This is set before `_lose` waits for the lock. An acquisition that has the lock is ended; a later one fails.
+        # Set before `_lose` waits for the lock: an acquisition that holds the lock is ended, and a later one fails.
         self._closed = True
         self._lose("the node was closed")
         self._join()
 
     def _on_fork(self) -> None:
-        """Stop holding the lease in a forked process, which would not learn when its parent releases or loses it."""
+        """Stop holding the lease in a forked child, which would not learn when the parent releases or loses it."""
         if not self._lost.is_set():
             self._is_inherited = True
             self._why = "this process is a fork, and the lease stays with its parent"
-        # The parent's threads do not exist here, so a lock that one of them had taken would never become free.
+        # The parent's threads do not exist in the child, so a lock that one of them held would never be released.
         self._lock = threading.RLock()
         self._wake = Flag()
         self._lost = Flag()
@@ -314,14 +318,14 @@ class Lease:
             raise Rejected(f"{self.name} is held by this lease already", subject=self.name)
 
     def _seconds_to_wait(self, wait: float | None) -> float:
-        return max(0.0, self._wait if wait is None else wait)  # This makes 0 of NaN, too.
+        return max(0.0, self._wait if wait is None else wait)  # Also maps NaN to 0.
 
     def _is_held_by_caller(self) -> bool:
-        """Return whether the running task or thread has acquired a lease of this name, and that is still held."""
+        """Return whether the current task or thread acquired a lease with this name and still holds it."""
         return (self.name, current_caller()) in self._acquired
 
     def _warn_of_waiting_for_itself(self, seconds: float) -> None:
-        # The wait is not refused, because the caller may have handed the lease to another thread, which releases it.
+        # Only warn: the caller may have handed the lease to another thread, which will release it.
         if seconds and self._is_held_by_caller():
             log.warning("a thread or task waits for the lease %s, which it has acquired itself", self.name)
 
@@ -336,7 +340,7 @@ class Lease:
         return Outlook(free=1) if lease is None or lease.ends <= now else Outlook(0, (lease.ends - now) / 1000)
 
     def _attempt(self, is_repeated: bool) -> bool:
-        """Ask for the lease once, and return whether it is held now. A grant that is of no use is given back."""
+        """Request the lease once, and return whether it is now held. An unusable grant is released."""
         try:
             token = self._ask(self._request(is_repeated))
         except Rejected as error:
@@ -349,26 +353,26 @@ class Lease:
         finally:
             if not is_held:
                 self._lose("its acquisition was interrupted", notify=False)
-                with contextlib.suppress(RaftclusterError):  # The lease then ends with its TTL.
+                with contextlib.suppress(RaftclusterError):  # The lease then expires after its TTL.
                     self._host.propose(NAME, ["release", self.name, token])
         return is_held
 
     def _ask(self, request: Value) -> int:
-        """Send the request for the lease, and return the token. If the wait is interrupted, give the grant back."""
+        """Send the acquire request, and return the token. If the wait is interrupted, release any grant."""
         send = partial(self._host.propose, NAME, request, id=request_id(None))
         try:
             token, _ = send()
         except RaftclusterError:
             raise
-        except BaseException:  # A signal's handler has raised this.
-            with contextlib.suppress(RaftclusterError):  # A lease that was granted then ends with its TTL.
-                token, _ = send()  # The same request id gets the same answer.
+        except BaseException:  # Raised by a signal handler.
+            with contextlib.suppress(RaftclusterError):  # Any granted lease then expires after its TTL.
+                token, _ = send()  # The same request id gets the same response.
                 self._host.propose(NAME, ["release", self.name, token])
             raise
         return int(token)
 
     async def _aattempt(self, is_repeated: bool) -> bool:
-        """Do the same as `_attempt`, from asyncio. A lease that is granted after a cancellation is released."""
+        """Async version of `_attempt`. A lease that is granted after a cancellation is released."""
 
         def give_back(grant: Value) -> Submit:
             token, _ = grant
@@ -386,12 +390,12 @@ class Lease:
             is_held = self._start(self._first_asked, token)
         finally:
             if not is_held:
-                with contextlib.suppress(RaftclusterError):  # The lease then ends with its TTL.
+                with contextlib.suppress(RaftclusterError):  # The lease then expires after its TTL.
                     await complete(give_back(grant))
         return is_held
 
     def _request(self, is_repeated: bool) -> Value:
-        """Return the command that asks for the lease, and note the time from which its TTL must be counted."""
+        """Return the acquire command and, on the first attempt, record the time from which the TTL is counted."""
         host = self._host
         command = ["acquire", self.name, host.id, host.name, int(self._term * 1000), int(self._at_least * 1000)]
         if not is_repeated:
@@ -403,9 +407,9 @@ class Lease:
         return partial(self._host.submit, NAME, command, id=request_id(None))
 
     def _start(self, asked: float, token: int) -> bool:
-        """Hold the lease that was granted, and renew it.
+        """Start holding the granted lease, and start its renewal thread.
 
-        Returns False if the answer came too late. Raises `Unavailable` if there is no thread for the renewals.
+        Returns False if the response came too late. Raises `Unavailable` if the thread cannot be started.
         """
         with self._lock:
             self._token = token
@@ -417,12 +421,12 @@ class Lease:
                 return False
             self._lost.clear()
             self._renewer_end = Future()
-            # From Python 3.14 on a thread may inherit its starter's context, and with it the ids of `once`.
+            # Since Python 3.14, a thread may inherit its creator's context, including the request ids of `once`.
             renew = partial(contextvars.Context().run, self._run_renewer, self._renewer_end)
             renewer = threading.Thread(target=renew, name="raftcluster-lease", daemon=True)
             try:
                 renewer.start()
-            except RuntimeError as error:  # There are no more threads.
+            except RuntimeError as error:  # Out of threads.
                 self._lost.set()
                 self._why = "there was no thread to keep it"
                 text = f"{self.name} cannot be kept: {error}"
@@ -471,19 +475,19 @@ class Lease:
 
     def _renew(self, now: float) -> None:
         self._asked = now
-        self._renew_at = now + self._term  # There is no second request until this one is answered.
+        self._renew_at = now + self._term  # Send no second request until this one is answered.
         command = ["renew", self.name, self._token, int(self._term * 1000)]
         left = max(0.05, self._until - now)
         on_renewed = partial(self._on_renewed, self._token)
         try:
             self._host.submit(NAME, command, on_renewed, deadline=min(limits.CALL_SECONDS, self._term / 3, left))
-        except RaftclusterError as error:  # the node has stopped for good: the TTL ends, and the holder is notified
+        except RaftclusterError as error:  # the node has stopped for good: the TTL runs out, and the holder is notified
             on_renewed(None, error)
 
     def _on_renewed(self, token: int, value: Value | None, error: RaftclusterError | None) -> None:
-        """Take the answer to a renewal. This runs on the tick thread."""
+        """Handle the response to a renewal. Runs on the tick thread."""
         if token != self._token:
-            return  # it was released and acquired again meanwhile
+            return  # the lease was released and reacquired in the meantime
         if self._asked is not None and error is None:
             self._believe_since(self._asked)
         elif isinstance(error, Rejected) and error.code == LeaseLost.code:
@@ -497,12 +501,12 @@ class Lease:
 
     @contextlib.contextmanager
     def _releasing(self) -> Iterator[bool]:
-        """Stop holding the lease, and yield whether it was held. The block tells the cluster, and may fail to."""
+        """Stop holding the lease, and yield whether it was held. The block informs the cluster, best effort."""
         refuse_waiting()
         is_first_release = self._awaits_release
         self._awaits_release = False
         was_held = self.held
-        if not was_held and not self._lost.is_set():  # The renewing thread has not noticed it yet.
+        if not was_held and not self._lost.is_set():  # The renewal thread has not noticed the loss yet.
             log.warning("the lease %s is lost: %s", self.name, self._why)
         self._lose("it was released", notify=False)
         with exempt_from_once() if is_first_release else contextlib.nullcontext():
@@ -512,7 +516,7 @@ class Lease:
                 log.info("the lease %s is not released but ends by itself: %s", self.name, error)
 
     def _lose(self, why: str, *, notify: bool = True) -> None:
-        """End the lease, if it is held."""
+        """Mark the lease as lost if it is held, and call `on_lost` if `notify` is true."""
         with self._lock:
             if self._lost.is_set():
                 return
@@ -526,7 +530,7 @@ class Lease:
         if notify and self._on_lost is not None:
             try:
                 self._on_lost(why)
-            except Exception:  # the caller's fault must not keep other holders from being notified
+            except Exception:  # a faulty callback must not prevent other holders from being notified
                 log.exception("a caller's callback failed")
 
     def _join(self) -> None:
@@ -536,7 +540,7 @@ class Lease:
             self._renewer = None
 
     async def _ajoin(self) -> None:
-        """Do the same as `_join`, from asyncio. The thread may still be in `on_lost`."""
+        """Async version of `_join`. The thread may still be in `on_lost`."""
         if self._renewer not in (None, threading.current_thread()):
             await complete(
                 lambda done: self._renewer_end.add_done_callback(lambda _: done(None, None)), deadline=math.inf

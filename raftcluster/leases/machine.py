@@ -1,4 +1,4 @@
-"""Leases: each name has at most one holder at any moment of cluster time.
+"""The lease state machine, which gives each name at most one holder at any moment of cluster time.
 
 Tables
     leases    name -> [token, node id, node name, since, expires, kept until, released]
@@ -10,8 +10,8 @@ Commands
     ["renew", name, token, term ms]                             -> expires; `LeaseLost`
     ["release", name, token]                                    -> whether it was held
 
-A token is greater than all earlier ones, of any name, also when their rows are gone. A lease is held while the time is
-before `expires`. One that is released early is kept from others until `kept until`.
+Each token is greater than all earlier ones, for any name, even after their rows are gone. A lease is held until
+`expires`. If it is released early, nobody can acquire it before `kept until`.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -39,17 +39,17 @@ from raftcluster.leases import limits
 from raftcluster.machine import ReadTables, Tables
 
 LEASE_NAME_BYTES: Final = 200
-"""The name of a lease may be this long."""
+"""Maximum length of a lease name."""
 LEASE_MIN_SECONDS: Final = 1.0
-"""With this shortest term, a renewal after a third of the term still survives an election."""
+"""Minimum TTL of a lease. A renewal after a third of it can still survive an election."""
 LEASE_MAX_SECONDS: Final = 7 * 86_400.0
-"""The longest term of a lease is a week."""
+"""Maximum TTL of a lease: one week."""
 
 
 NAME: Final = "lease"
 LEASES: Final = "leases"
 EXPIRIES: Final = "expiries"
-SWEEP: Final = 100  # rows that one tick removes
+SWEEP: Final = 100  # maximum rows removed per tick
 
 _TOKEN: Final = b"token"
 _COUNT: Final = b"count"
@@ -79,17 +79,17 @@ class Tenure(NamedTuple):
     since: int
     expires: int
     kept_until: int
-    """No other holder gets the lease earlier, even if it was released."""
+    """Time before which the lease cannot be acquired again, even if it was released."""
     released: bool
 
     @property
     def ends(self) -> int:
-        """The time from which another holder may have the lease."""
+        """The time from which another holder may acquire the lease."""
         return self.kept_until if self.released else max(self.expires, self.kept_until)
 
 
 class LeaseMachine(GatedMachine):
-    """Applies the commands of the leases. It is a `raftcluster.machine.StateMachine`."""
+    """The `raftcluster.machine.StateMachine` that applies lease commands."""
 
     name = NAME
     schema = 1
@@ -97,7 +97,7 @@ class LeaseMachine(GatedMachine):
     tables = (LEASES, EXPIRIES, STATE)
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
-        """See the module's docstring."""
+        """Apply one of the commands listed in the module docstring."""
         match self.gate.command(NAME, command):
             case ["acquire", name, node_id, node, term, at_least]:
                 check_name(name)
@@ -127,7 +127,7 @@ class LeaseMachine(GatedMachine):
             put_number(tables, _COUNT, read_number(tables, _COUNT) - len(due))
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
-        """See `raftcluster.machine.Inspectable`."""
+        """Raise an exception if a stored row is malformed. See `raftcluster.machine.Inspectable`."""
         if table == LEASES:
             check_name(key.decode())
             found = Tenure(key.decode(), *codec.unpack(value))
@@ -141,16 +141,16 @@ class LeaseMachine(GatedMachine):
 
 
 def skip_tokens(tables: Tables, lost_ms: int) -> None:
-    """Pass over the tokens that a former cluster may have given out in the `lost_ms` after the state in these tables.
+    """Skip the tokens that a former cluster may have issued in the `lost_ms` after the state in these tables.
 
-    That is one for each millisecond, and a reserve for clocks that differ. So a backup that is restored a second time
-    also skips the tokens that followed its first restore.
+    This skips one token per millisecond, plus a margin for clock skew. A backup that is restored a second time
+    therefore also skips the tokens issued after its first restore.
     """
     put_number(tables, _TOKEN, read_number(tables, _TOKEN) + lost_ms + _SPARE_TOKENS)
 
 
 def check_name(name: Value) -> None:
-    """Raise `Rejected` unless `name` can be a lease's."""
+    """Raise `Rejected` unless `name` is a valid lease name."""
     if not is_name(name, LEASE_NAME_BYTES):
         raise Rejected(
             f"{name!a:.300} is no name of a lease",
@@ -160,7 +160,7 @@ def check_name(name: Value) -> None:
 
 
 def check_times(term_ms: Value, at_least_ms: Value) -> None:
-    """Raise `Rejected` unless the term is within its limits and `at_least_ms` is no longer than the longest term."""
+    """Raise `Rejected` unless the TTL `term_ms` is within its limits and `at_least_ms` is at most the maximum TTL."""
     least = int(LEASE_MIN_SECONDS * 1000)
     most = int(LEASE_MAX_SECONDS * 1000)
     if type(term_ms) is not int or not least <= term_ms <= most:
@@ -170,7 +170,7 @@ def check_times(term_ms: Value, at_least_ms: Value) -> None:
 
 
 def read_lease(tables: ReadTables, name: str) -> Tenure | None:
-    """Return the last known holder of `name`."""
+    """Return the current or last known holder of the lease `name`, or None if there is no record."""
     row = tables.get(LEASES, name.encode())
     return None if row is None else Tenure(name, *codec.unpack(row))
 
@@ -216,7 +216,7 @@ def _renew(tables: Tables, time: int, name: str, token: Value, term: int) -> int
 
 
 def _held(tables: Tables, time: int, name: str, token: Value) -> Tenure | None:
-    """Return the lease, if it is held under `token`."""
+    """Return the lease if it is held under `token`, and otherwise None."""
     held = read_lease(tables, name)
     if held is None or held.released or time >= held.expires or type(token) is not int or held.token != token:
         return None

@@ -1,4 +1,4 @@
-"""Leases in another process. A worker holds and renews its own; an administrator only lists them."""
+"""Remote access to leases. A worker holds and renews its own; an administrator can only list them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class RemoteLeases(ApiPart):
 
 
 class WorkerLeaseHost:
-    """The `Host` for the leases of a worker. The worker's CLOCK_BOOTTIME is also the node's."""
+    """The `Host` for a worker's leases. The worker shares its CLOCK_BOOTTIME with the node."""
 
     def __init__(self, worker: Any) -> None:
         self._worker = worker
@@ -35,7 +35,7 @@ class WorkerLeaseHost:
         self.aquery = worker.aquery
 
     def detach(self) -> None:
-        """Refuse all further calls. A fork must not release its parent's leases when it leaves their `with`."""
+        """Reject all further calls, so that a forked child cannot release its parent's leases on leaving a `with`."""
 
         def refuse(*_: object, **__: object) -> NoReturn:
             text = "this lease was made in another process and this is a fork of it"
@@ -52,4 +52,4 @@ class WorkerLeaseHost:
         return str(self._worker.name)
 
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
-        """Never call back. A holder learns of a loss from its next renewal, and waiters have their `RemoteLines`."""
+        """Do nothing. A holder learns of a loss at its next renewal, and waiters are woken by `RemoteLines`."""
