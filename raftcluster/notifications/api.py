@@ -1,4 +1,4 @@
-"""The API for notifications, which programs reach as `node.notifications`."""
+"""The notification API, available to applications as `node.notifications`."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from raftcluster.notifications.machine import (
 )
 
 NOTIFICATION_SECONDS: Final = 7 * 86_400.0
-"""By default, a notification is kept for a week."""
+"""Default lifetime of a notification: one week."""
 
 
 class Notifications:
-    """The cluster's stream of notifications, which programs reach as `node.notifications`.
+    """The cluster's stream of notifications, available as `node.notifications`.
 
     Any node can publish to the stream, and any node can read it:
 
@@ -44,11 +44,10 @@ class Notifications:
     A notification is kept until it expires, but the stream has a limited length. A consumer that falls further behind
     than that gets `FellBehind`.
 
-    Every change may raise `Unavailable` if it was not made, `OutcomeUnknown` if it may have been made, and `Rejected`
-    if it can never be made in this form. A read raises `Unavailable` if it cannot be as current as its `consistency`
-    says.
+    Any change may raise `Unavailable` if it was not made, `OutcomeUnknown` if it may have been made, and `Rejected` if
+    it can never be made in this form. A read raises `Unavailable` if it cannot meet its `consistency`.
 
-    Any thread may call the methods, but not a callback on the node's tick thread, because they wait.
+    The methods may be called from any thread, but they block, so not from a callback on the node's tick thread.
     """
 
     def __init__(self, host: Host) -> None:
@@ -71,13 +70,13 @@ class Notifications:
 
         Args:
             severity: One of `info`, `warning`, `error` and `critical`.
-            text: The message for people.
-            key: It names the matter, to avoid repetitions. While a notification with the same key is neither
-                acknowledged nor expired, no new one is made, and that one's position is returned. So with a key it is
-                safe to publish again after `OutcomeUnknown`.
+            text: The human-readable message.
+            key: Deduplication key. While a notification with the same key is neither acknowledged nor expired, no new
+                one is created, and the position of the existing one is returned. With a key, it is therefore safe to
+                publish again after `OutcomeUnknown`.
             payload: Plain values for programs that read the notification.
-            ttl: The seconds after which the notification expires. The default is a week.
-            deadline: The longest wait in seconds.
+            ttl: Seconds until the notification expires. The default is a week.
+            deadline: Timeout in seconds.
 
         Returns:
             The notification's position in the stream.
@@ -91,15 +90,15 @@ class Notifications:
 
     @draws_one_id
     def acknowledge(self, position: int, *, author: str = "", deadline: float = limits.CALL_SECONDS) -> bool:
-        """Mark a notification as dealt with, for the whole cluster.
+        """Mark a notification as handled, for the whole cluster.
 
         Args:
             position: The notification's position.
-            author: Who acknowledges it.
-            deadline: The longest wait in seconds.
+            author: Who is acknowledging it.
+            deadline: Timeout in seconds.
 
         Returns:
-            True for the first acknowledgement, and False if there was one already.
+            True for the first acknowledgment, False if the notification was already acknowledged.
 
         Raises:
             Rejected: There is no notification at this position, for example because it has expired.
@@ -114,19 +113,19 @@ class Notifications:
     def list(
         self, *, after: int = 0, acknowledged: bool = False, consistency: Consistency = "local"
     ) -> list[Notification]:
-        """Return the notifications that are not acknowledged, oldest first.
+        """Return the unacknowledged notifications, oldest first.
 
         Args:
-            after: Only those after this position are returned.
-            acknowledged: If this is set, the acknowledged ones are returned, too.
-            consistency: How current the list must be.
+            after: Return only notifications after this position.
+            acknowledged: If true, include acknowledged notifications.
+            consistency: How fresh the list must be.
         """
         found: list[Notification] = []
         query = partial(self._host.query, NAME, consistency=consistency)
         after = max(to_count(after, "after"), query(lambda tables, _: read_dropped(tables)))
         while True:
             page = query(partial(read_page, after=after, limit=limits.SCAN_ROWS))
-            if page is None or page.reached == after:  # dropped meanwhile, or the end
+            if page is None or page.reached == after:  # dropped in the meantime, or end of stream
                 return found
             found += [each for each in page.items if acknowledged or each.acknowledged is None]
             after = page.reached
@@ -136,27 +135,27 @@ class Notifications:
     def subscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> Iteration[Notification]:
-        """Follow the stream of notifications.
+        """Subscribe to the stream of notifications.
 
-        Each notification that has not expired is delivered once, in order. After a crash, at most the last `batch` are
-        delivered again. A notification counts as handled when the next one is asked for, so the last one before the
-        subscription is closed is delivered again, too.
+        Each unexpired notification is delivered once, in order. After a crash, at most the last `batch` are
+        redelivered. A notification counts as handled when the next one is requested, so the last one before the
+        subscription is closed is also redelivered.
 
         Args:
-            consumer: A name under which the cluster keeps the reader's place, so that it can go on from any node. That
-                needs a quorum: without one, the subscription waits at its start, and pauses once `batch` are handled.
-                If two processes read under one name, each gets everything; use `node.lease` to keep them apart. With
-                None, no place is kept.
-            since: A reader without a kept place begins after this position. By default it begins with the oldest
-                notification.
-            batch: The place is stored after this many notifications. A larger number saves writes.
+            consumer: A name under which the cluster stores the reader's position, so that it can resume from any node.
+                This needs a quorum: without one, the subscription waits at the start, and pauses after `batch`
+                notifications are handled. If two processes read under the same name, each receives everything; use
+                `node.lease` for mutual exclusion. With None, no position is stored.
+            since: The position after which to start if none is stored. By default, the subscription starts with the
+                oldest notification.
+            batch: Number of notifications after which the position is stored. A larger number saves writes.
 
         Returns:
-            An iterator that waits for the next notification, and ends when it or the node is closed.
+            An iterator that blocks until the next notification, and stops when it or the node is closed.
 
         Raises:
-            FellBehind: The iterator raises this if notifications that it has not delivered were dropped from the full
-                stream. Use `seek` to go on.
+            FellBehind: Raised by the iterator if undelivered notifications were dropped because the stream was full.
+                Use `seek` to continue.
             Rejected: An argument is invalid, or the stream has not reached the position `since`.
         """
         return self._followers.add(Iteration(self._cursor(consumer, since, batch)))
@@ -164,9 +163,9 @@ class Notifications:
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> AsyncIteration[Notification]:
-        """Do the same as `subscribe`, for `async for`. Call it in a running event loop.
+        """Async version of `subscribe`, for `async for`. Call it in a running event loop.
 
-        The subscription finds its place when `async with` is entered, or else at the first step.
+        The subscription determines its start position when `async with` is entered, or else on the first iteration.
         """
         return self._followers.add(AsyncIteration(self._cursor(consumer, since, batch)))
 
@@ -176,15 +175,15 @@ class Notifications:
         return self._host.query(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
     async def acursor(self, consumer: str, *, consistency: Consistency = "linearizable") -> int | None:
-        """Do the same as `cursor`, from asyncio."""
+        """Async version of `cursor`."""
         check_consumer(consumer)
         return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
     @draws_one_id
     def advance(self, consumer: str, position: int) -> None:
-        """Record that `consumer` has handled everything up to `position`. Subscriptions do this themselves.
+        """Record that `consumer` has handled everything up to `position`. Subscriptions do this automatically.
 
-        This never moves the consumer's place back; `seek` does.
+        This never moves the consumer's position backward; use `seek` for that.
         """
         check_consumer(consumer)
         check_position(position)
@@ -192,14 +191,14 @@ class Notifications:
 
     @draws_one_id
     async def aadvance(self, consumer: str, position: int) -> None:
-        """Do the same as `advance`, from asyncio."""
+        """Async version of `advance`."""
         check_consumer(consumer)
         check_position(position)
         await self._host.apropose(NAME, ["advance", consumer, position])
 
     @draws_one_id
     def seek(self, consumer: str, position: int) -> None:
-        """Have the next subscription of `consumer` begin after `position`, which may be before or after its place."""
+        """Make the next subscription of `consumer` start after `position`. This may move it forward or backward."""
         check_consumer(consumer)
         check_position(position)
         self._host.propose(NAME, ["seek", consumer, position])
@@ -208,7 +207,7 @@ class Notifications:
 
     @draws_one_id
     def forget(self, consumer: str) -> bool:
-        """Remove the place of `consumer`. Return True if it had one, and False if it was unknown."""
+        """Delete the stored position of `consumer`. Return True if it had one, False if it was unknown."""
         check_consumer(consumer)
         return bool(self._host.propose(NAME, ["forget", consumer]))
 
@@ -221,7 +220,7 @@ class Notifications:
     alast = twin(last)
 
     def close(self) -> None:
-        """End all subscriptions. `Node.close` calls this. A second call does nothing."""
+        """Stop all subscriptions. Called by `Node.close`. Idempotent."""
         self._followers.close()
 
     def _cursor(self, consumer: str | None, since: int | None, batch: int) -> Cursor[Notification]:

@@ -1,4 +1,4 @@
-"""The cluster's notifications: one bounded stream, in the order of the log.
+"""The notification state machine: a single bounded stream, in log order.
 
 Tables
     items     position (8, big endian) -> [severity, text, key, payload, node, time, expires, repeats, acknowledged]
@@ -15,11 +15,11 @@ Commands
     ["seek", consumer, position]                             -> position; in either direction
     ["forget", consumer]                                     -> whether there was one
 
-Positions grow and are never used again. A key that is not empty is open from its publication until that is acknowledged
-or expires. Another publication under an open key only adds to `repeats`, and returns the same position.
+Positions increase and are never reused. A non-empty key is open from publication until its notification is acknowledged
+or expires. Publishing under an open key only increments `repeats`, and returns the existing position.
 
-Beyond `NOTIFICATIONS`, the oldest item is dropped, whether or not a consumer has read it. "dropped" is the greatest
-position that was lost in this way. By it, a reader recognises that it has missed something.
+When there are more than `NOTIFICATIONS` items, the oldest is dropped, whether or not a consumer has read it. "dropped"
+is the highest position lost this way, which lets a reader detect that it has missed something.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -51,13 +51,13 @@ from raftcluster.machine import ReadTables, Tables
 from raftcluster.notifications import limits
 
 NOTIFICATIONS: Final = 5_000
-"""This many notifications are kept. With the largest payloads they take 40 MB."""
+"""Maximum number of notifications kept. With the largest payloads, they take up 40 MB."""
 NOTIFICATION_BYTES: Final = 8 * KIB
-"""The payload of a notification may be this large."""
+"""Maximum size of a notification's payload."""
 NOTIFICATION_MAX_SECONDS: Final = 365 * 86_400.0
-"""A notification is kept for at most a year."""
+"""Maximum lifetime of a notification: one year."""
 NOTIFICATION_CONSUMERS: Final = 1_000
-"""The cluster remembers this many consumers of notifications."""
+"""Maximum number of consumers whose positions the cluster stores."""
 
 
 NAME: Final = "notifications"
@@ -65,7 +65,7 @@ ITEMS: Final = "items"
 KEYS: Final = "keys"
 EXPIRIES: Final = "expiries"
 CURSORS: Final = "cursors"
-SWEEP: Final = 100  # items that one tick removes
+SWEEP: Final = 100  # maximum items removed per tick
 SEVERITIES: Final = ("info", "warning", "error", "critical")
 
 _LAST: Final = b"last"
@@ -79,37 +79,37 @@ class Notification(NamedTuple):
     """One notification in the stream. Its times are cluster time, in milliseconds since 1970."""
 
     position: int
-    """This is its place in the stream. Positions grow, and none is used twice."""
+    """Position in the stream. Positions increase and are never reused."""
     severity: str
-    """This is `info`, `warning`, `error` or `critical`."""
+    """One of `info`, `warning`, `error` and `critical`."""
     text: str
-    """This is the message for people."""
+    """The human-readable message."""
     key: str
-    """This is the key under which repetitions are counted. It may be empty."""
+    """The deduplication key under which repeats are counted. May be empty."""
     payload: Value
-    """These are the plain values that the publisher has added for programs."""
+    """Plain values that the publisher attached for programs to read."""
     node: str
-    """This is the name of the node that has published it."""
+    """Name of the node that published the notification."""
     time: int
-    """It was published at this time."""
+    """Time of publication."""
     expires: int
-    """It is removed at this time."""
+    """Time at which the notification expires."""
     repeats: int
-    """It was published again this many times under its key while it was open."""
+    """Number of times the notification was published again under its key while it was open."""
     acknowledged: list[Value] | None
-    """These are the author, the node and the time of its acknowledgement, or None while it is open."""
+    """The author, node and time of the acknowledgment, or None while the notification is open."""
 
 
 class NotificationPage(NamedTuple):
-    """A part of the stream."""
+    """One page of the notification stream."""
 
     items: list[Notification]
     reached: int
-    """The page is complete up to this position."""
+    """The position up to which the page is complete."""
 
 
 class NotificationsMachine(GatedMachine):
-    """Applies the commands of the notifications. It is a `raftcluster.machine.StateMachine`."""
+    """The `raftcluster.machine.StateMachine` that applies notification commands."""
 
     name = NAME
     schema = 1
@@ -117,7 +117,7 @@ class NotificationsMachine(GatedMachine):
     tables = (ITEMS, KEYS, EXPIRIES, CURSORS, STATE)
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
-        """See the module's docstring."""
+        """Apply one of the commands listed in the module docstring."""
         match self.gate.command(NAME, command):
             case ["publish", severity, text, key, payload, ttl, node]:
                 check_publication(severity, text, key, payload, ttl, node)
@@ -136,12 +136,12 @@ class NotificationsMachine(GatedMachine):
                 raise Rejected("malformed or unknown notification command", subject=NAME)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Remove what has expired."""
+        """Remove expired notifications."""
         for key, _ in tables.scan(EXPIRIES, stop=NUMBER.pack(time + 1), limit=SWEEP):
             _remove(tables, _EXPIRY.unpack(key)[1])
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
-        """See `raftcluster.machine.Inspectable`."""
+        """Raise an exception if a stored row is malformed. See `raftcluster.machine.Inspectable`."""
         if table == ITEMS:
             item = Notification(NUMBER.unpack(key)[0], *codec.unpack(value))
             _check_severity(item.severity)
@@ -159,7 +159,7 @@ class NotificationsMachine(GatedMachine):
 
 
 def check_publication(severity: Value, text: Value, key: Value, payload: Value, ttl_ms: Value, node: Value) -> None:
-    """Raise `Rejected` for what cannot be published."""
+    """Raise `Rejected` unless the arguments form a valid notification."""
     _check_severity(severity)
     check_text("text", text, limits.NOTIFICATION_TEXT_BYTES, empty=False)
     check_text("key", key, limits.NOTIFICATION_KEY_BYTES)
@@ -176,19 +176,19 @@ def _check_severity(severity: Value) -> None:
 
 
 def check_consumer(consumer: Value) -> None:
-    """Raise `Rejected` unless `consumer` can be the name of one."""
+    """Raise `Rejected` unless `consumer` is a valid consumer name."""
     if not is_name(consumer, core_limits.NAME_BYTES):
         raise Rejected(f"{consumer!a:.300} is no name of a consumer", subject="consumer")
 
 
 def check_position(position: Value) -> None:
-    """Raise `Rejected` unless `position` is a whole number, not below 0."""
+    """Raise `Rejected` unless `position` is a non-negative integer."""
     if type(position) is not int or not 0 <= position < 2**63:
         raise Rejected(f"{position!a:.40} is no position in the stream", subject="position")
 
 
 def _check_payload(payload: Value) -> None:
-    """Check that a payload has only plain values, and keeps within `NESTING` and `NOTIFICATION_BYTES`."""
+    """Check that a payload has only plain values, and stays within `NESTING` and `NOTIFICATION_BYTES`."""
     level = [payload]
     for _ in range(core_limits.NESTING - 4):
         deeper: list[Value] = []
@@ -221,7 +221,7 @@ def _check_payload(payload: Value) -> None:
 
 
 def read_last(tables: ReadTables) -> int:
-    """Return the newest position, or 0 when there was none."""
+    """Return the position of the newest notification, or 0 if none was ever published."""
     return read_number(tables, _LAST)
 
 
@@ -232,9 +232,9 @@ def read_cursor(tables: ReadTables, consumer: str) -> int | None:
 
 
 def read_page(tables: ReadTables, time: int, after: int, limit: int) -> NotificationPage | None:
-    """Return the next `limit` items after position `after`, without expired ones.
+    """Return the next `limit` items after position `after`, omitting expired ones.
 
-    The result is None if some of them were dropped.
+    Returns None if some items after that position were dropped.
     """
     if after < read_number(tables, _DROPPED):
         return None
@@ -245,7 +245,7 @@ def read_page(tables: ReadTables, time: int, after: int, limit: int) -> Notifica
 
 
 def read_dropped(tables: ReadTables) -> int:
-    """Return the greatest position that was dropped before it expired."""
+    """Return the highest position that was dropped because the stream was full."""
     return read_number(tables, _DROPPED)
 
 

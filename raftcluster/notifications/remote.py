@@ -1,4 +1,4 @@
-"""Notifications in another process: their calls for workers and administrators."""
+"""Remote access to notifications: the calls for workers and administrators."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ _FOLLOW: Final = CALLS.add(
 
 
 class RemoteNotifications(ApiPart):
-    """`Node.notifications` in another process."""
+    """Remote proxy for `Node.notifications`."""
 
     list, alist = CALLS.call(
         "notifications.list", Notifications.list, returns=Returns[builtins.list[NotificationDict]], right="read"
@@ -65,25 +65,25 @@ class RemoteNotifications(ApiPart):
 
     def __init__(self, client: StreamClient) -> None:
         super().__init__(client)
+        # Limits concurrent position commits, because the node rejects a client with too many calls in flight.
         self._commits = CallSlots()
-        """The node refuses a client that has too many calls under way, so subscriptions take turns to commit."""
 
     def subscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> Iteration[NotificationDict]:
-        """See `Notifications.subscribe`."""
+        """Subscribe to the stream of notifications. See `Notifications.subscribe`."""
         return RemoteIteration(*self._cursors(consumer, since, batch))
 
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> AsyncIteration[NotificationDict]:
-        """`subscribe` for `async for`."""
+        """Async version of `subscribe`, for `async for`."""
         return AsyncRemoteIteration(*self._cursors(consumer, since, batch))
 
     def follow(
         self, since: int | None = None, *, consumer: str | None = None, batch: int = 1
     ) -> Iteration[NotificationDict]:
-        """`subscribe` with its arguments in another order."""
+        """Same as `subscribe`, but with the arguments in a different order."""
         return self.subscribe(consumer, since=since, batch=batch)
 
     def _cursors(
