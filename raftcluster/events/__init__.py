@@ -1,8 +1,8 @@
-"""Events: documented occurrences, for operators and their log collectors.
+"""Events: documented records of what happened, for operators and their log collectors.
 
-Begin with `catalogue`, which lists the kinds of events. `recorder` writes an event to the node's own `log`, and to
-the `system_log`.
+Start with `catalogue`, which lists the kinds of events. `recorder` writes each event to the node's own `log` and to the
+`system_log`. Two rules apply:
 
-1. The id, name and fields of an event never change, nor does the format of the file: filters depend on them.
-2. No event contains a key, a token's secret or a value of the configuration.
+1. An event's id, name and fields never change, and neither does the file format, because filters depend on them.
+2. No event contains a key, a token's secret or a configuration value.
 """

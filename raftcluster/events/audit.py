@@ -1,7 +1,7 @@
-"""Audit trails: the numbered changes that operators and programs have made to a state machine.
+"""Audit trails: the numbered changes that operators and applications have made to a state machine.
 
-A trail is read in two ways. `Node.audit` merges the newest changes of all trails, and each node records every change
-as an event, also one that was made while the node was down. Both name what was changed, but never a secret value.
+A trail is read in two ways. `Node.audit` merges the newest changes of all trails, and each node records every change as
+an event, including changes made while the node was down. Both show what was changed, but never a secret value.
 """
 
 from __future__ import annotations
@@ -16,25 +16,28 @@ from raftcluster.events.catalogue import Field, utc_time
 from raftcluster.internal.host import Host
 
 NAMED_ITEMS: Final = 20
-"""This many keys or entries are named for one change. The others are counted."""
+"""Maximum number of keys or entries listed by name for one change. The rest are only counted."""
 PAGE_CHANGES: Final = 100
-"""This many changes are read at once for their events."""
+"""Number of changes read per page when recording their events."""
 
 
 @dataclass(frozen=True, slots=True)
 class Audited:
-    """One change. It has no values: those are in the history of its state machine."""
+    """One audited change. It contains no values: those are in the history of its state machine."""
 
     time: int
     """The cluster time of the change, in milliseconds."""
     log: str
-    """The trail: `cluster`, `config` or an extension's. Mail has `greylist`, `lists`, `records` and `quarantine`."""
+    """The trail's name: `cluster`, `config` or that of an extension.
+
+    The mail extensions add `greylist`, `lists`, `records` and `quarantine`.
+    """
     number: int
     """The revision, or the number of the change in its trail."""
     action: str
-    """What was done, in a word."""
+    """A single word for what was done."""
     subject: str
-    """What it was done to."""
+    """The target of the action."""
     author: str
     origin: str
     """The node that received the request, or the address of a joining host."""
@@ -42,34 +45,36 @@ class Audited:
 
 
 class TrailStep(NamedTuple):
-    """A step along a trail, with the event that a node records for it."""
+    """A step that advances through an audit trail, with the event that a node records for it."""
 
     number: int
     """The number of the last change that this step covers."""
     event: str | None = None
-    """The name of the event's kind; None if there is nothing to record."""
+    """The name of the event kind, or None if there is nothing to record."""
     fields: Mapping[str, Field] = MappingProxyType({})
-    """The event's fields, which are exactly those that its kind names."""
+    """The event's fields, which must be exactly those that its kind defines."""
 
 
 class AuditTrail(ABC):
-    """Reads the numbered changes of one state machine.
+    """Reader for the numbered changes of one state machine.
 
-    Its methods get the node as `host`, and read its local tables. They are called like the reporting hooks of
-    `Extension`, but also before its `start`.
+    The methods receive the node as `host`, and read its local tables. They are called under the same rules as the
+    reporting hooks of `Extension`, but may also be called before its `start`.
     """
 
     name: str
-    """The key under which a node stores how far it has recorded events. It never changes."""
+    """The key under which a node stores its progress in recording events. It must never change."""
     machine: str
-    """The state machine whose commands make the changes."""
+    """The name of the state machine whose commands make the changes."""
     is_polled: bool = False
-    """True if few of the machine's commands make a change. The trail is then read every few seconds, and not after
-    each command."""
+    """Whether to poll the trail every few seconds instead of reading it after each command.
+
+    Set this if only a few of the state machine's commands make an audited change.
+    """
 
     @abstractmethod
     def last_number(self, host: Host) -> int:
-        """Return the number of the newest change; 0 before the first."""
+        """Return the number of the newest change, or 0 if there is none."""
 
     @abstractmethod
     def newest(self, host: Host, limit: int) -> Iterable[Audited]:
@@ -77,15 +82,15 @@ class AuditTrail(ABC):
 
     @abstractmethod
     def steps_after(self, host: Host, number: int) -> Iterable[TrailStep]:
-        """Return the next steps after the change `number`, oldest first. It is called again until there are none."""
+        """Return the next steps after the change `number`, oldest first. Called repeatedly until it returns none."""
 
 
 def author_fields(author: str, reason: str, origin: str, time: int) -> dict[str, Field]:
-    """Return the fields by which an event says who has made a change, why, at which node and at which cluster time."""
+    """Return the event fields that record who made a change, why, on which node and at what cluster time."""
     return {"author": author, "reason": reason, "origin": origin, "changed": utc_time(time)}
 
 
 def missed(event: str, reached: int, next_kept: int) -> TrailStep:
-    """Return the step over the changes between `reached` and `next_kept`, which the trail does not keep any more."""
+    """Return a step that skips the changes between `reached` and `next_kept`, which are no longer kept."""
     last = next_kept - 1
     return TrailStep(last, event, {"first": reached + 1, "last": last})

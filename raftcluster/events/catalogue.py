@@ -1,12 +1,11 @@
-"""The catalogue of the core's events: every kind, with its id, severity, message and meaning. Nothing here does I/O.
+"""The catalog of core events: every kind, with its id, severity, message and meaning. This module does no I/O.
 
-Ids and names never change and are never reused, because filters and alarms depend on them. An event says what happened
-on this node, or what this node saw happen to the cluster. Its fields are names, ids, numbers and public fingerprints.
-They never hold a key, a token's secret, a configuration value, or anything of a message, because records may be sent
-anywhere.
+Ids and names never change and are never reused, because filters and alarms depend on them. An event reports what
+happened on this node, or what this node saw happen to the cluster. Its fields are names, ids, numbers and public
+fingerprints. They never hold a key, a token's secret, a configuration value, or any part of a message, because records
+may be sent anywhere.
 
-`./run docs` generates `docs/reference/events.md` from this file and from the kinds
-that the mail extensions add.
+`./run docs` generates `docs/reference/events.md` from this file and from the kinds that the mail extensions add.
 """
 
 from __future__ import annotations
@@ -20,23 +19,23 @@ from typing import Any, Final
 Field = str | int | float | bool | Sequence[str] | None
 
 SEVERITIES: Final = {"alert": 1, "critical": 2, "error": 3, "warning": 4, "notice": 5, "info": 6}
-"""Numbers of RFC 5424, 6.2.1."""
+"""Severity codes by name, from RFC 5424, section 6.2.1."""
 
 
 @dataclass(frozen=True, slots=True)
 class EventKind:
-    """One row of the catalogue."""
+    """The definition of one kind of event in the catalog."""
 
     id: str
-    """UUID; the journal's MESSAGE_ID."""
+    """A UUID, used as the journal's MESSAGE_ID."""
     name: str
     severity: str
     text: str
-    """The message, with fields in braces."""
+    """The message template, with field names in braces."""
     meaning: str
-    """The explanation in the documentation."""
+    """The explanation shown in the documentation."""
     unspoken: tuple[str, ...] = ()
-    """Fields that the message leaves out."""
+    """Names of additional fields that do not appear in the message."""
 
     @property
     def fields(self) -> tuple[str, ...]:
@@ -52,7 +51,7 @@ class Event:
     time: float
     """Seconds since the epoch, by this node's clock."""
     sequence: int
-    """Counts this node's events from 1, across restarts: a gap means that events are missing."""
+    """Per-node sequence number, starting at 1 and continuing across restarts. A gap means missing events."""
     cluster_id: str
     cluster: str
     node_id: str
@@ -61,11 +60,11 @@ class Event:
 
     @property
     def message(self) -> str:
-        """One line of text, whatever the fields contain."""
+        """The formatted message. Always a single line, whatever the fields contain."""
         return self.kind.text.format(**{name: _shown(value) for name, value in self.fields.items()})
 
     def record(self) -> dict[str, Any]:
-        """Return the JSON object of the event file and of `raftcluster events --json`."""
+        """Return the event as the JSON object used in the event file and by `raftcluster events --json`."""
         return {
             "sequence": self.sequence,
             "time": self.time,
@@ -82,7 +81,7 @@ class Event:
 
 
 def utc_time(milliseconds: int) -> str:
-    """Return a cluster time as fields of events have it."""
+    """Format a cluster time as the UTC timestamp used in event fields."""
     return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
@@ -469,4 +468,4 @@ CATALOGUE: Final = {
         ),
     )
 }
-"""Maps the name of each kind of event to that kind."""
+"""All core event kinds, by name."""

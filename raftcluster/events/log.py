@@ -1,10 +1,10 @@
-"""A node's event file: append-only lines of JSON, each with its checksum.
+"""A node's event file: append-only JSON lines, each with a checksum.
 
     8f3a12c0 {"sequence":1,"time":...,"event":"node-started",...}
 
-The checksum is the CRC-32 of the JSON in hexadecimal. Readers leave out lines that a crash has torn or the disk has
-changed, and numbering continues behind them. A torn last line is ended with a line feed before the next one is
-appended. Each line is on the disk before `append` returns. A full file is rotated, and `EVENT_LOGS` old ones are kept.
+The checksum is the CRC-32 of the JSON, in hexadecimal. Readers skip lines that were torn by a crash or corrupted on
+disk, and numbering continues after them. A torn last line is terminated with a newline before the next one is appended.
+Each line is fsynced before `append` returns. A full file is rotated, and `EVENT_LOGS` old files are kept.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from raftcluster.internal.limits import MIB
 from raftcluster.storage.directory import EVENTS, archive, refusals, sync_directory
 
 EVENT_LOG_BYTES: Final = 1 * MIB
-"""At this size of a file the next one begins. A node writes some dozens of events a day."""
+"""Size at which the event file is rotated. A node writes a few dozen events a day."""
 EVENT_LOGS: Final = 4
-"""This many former files of events are kept."""
+"""Number of rotated event files to keep."""
 
 
 class EventLog:
-    """The writer of one file. Any thread may use it. Raises `OSError` if the disk fails."""
+    """Writer for one event file. Thread-safe. Raises `OSError` if the disk fails."""
 
     def __init__(self, path: Path, *, limit_bytes: int = EVENT_LOG_BYTES) -> None:
-        """No file is opened or created before the first `append`."""
+        """Create the writer. No file is opened or created until the first `append`."""
         self.path = path
         self._limit_bytes = limit_bytes
         self._lock = threading.Lock()
@@ -41,7 +41,7 @@ class EventLog:
         self._size = 0
 
     def append(self, record: Mapping[str, Any]) -> int:
-        """Write `record` durably, with the next number as its "sequence"; returns that number."""
+        """Write `record` durably, with the next number as its "sequence", and return that number."""
         with self._lock:
             if self._descriptor is None:
                 self._open()
@@ -54,7 +54,7 @@ class EventLog:
             return self._sequence
 
     def close(self) -> None:
-        """Close the file if it is open. `append` opens it again."""
+        """Close the file if it is open. A later `append` reopens it."""
         with self._lock:
             self._shut()
 
@@ -81,7 +81,7 @@ class EventLog:
                 written += os.write(self._descriptor, data[written:])
             os.fsync(self._descriptor)
         except OSError:
-            self._shut()  # the next append reopens the file and ends a torn line
+            self._shut()  # the next append reopens the file and terminates any torn line
             raise
         self._size += len(data)
 
@@ -101,14 +101,14 @@ class EventLog:
 
 
 def encode(record: Mapping[str, Any]) -> bytes:
-    """Return a line of the file. Raises `ValueError` for values that JSON does not have."""
+    """Encode a record as a line of the event file. Raises `ValueError` for values that JSON cannot represent."""
     body = json.dumps(record, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
     data = body.encode("utf-8", "replace")
     return b"%08x %s\n" % (zlib.crc32(data), data)
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
-    """Return the record of a line, or None if its checksum is wrong."""
+    """Decode a line of the event file. Return None if its checksum is wrong."""
     checksum, _, data = line.rstrip(b"\n").partition(b" ")
     if checksum != b"%08x" % zlib.crc32(data):
         return None
@@ -117,31 +117,31 @@ def decode(line: bytes) -> dict[str, Any] | None:
 
 
 def files(path: Path) -> list[Path]:
-    """Return the existing files of one log, the rotated ones included, oldest first."""
+    """Return the existing files of one log, including rotated ones, oldest first."""
     rotated = [_rotated(path, number) for number in range(EVENT_LOGS, 0, -1)]
     return [each for each in (*rotated, path) if exists(each)]
 
 
 def read(path: Path) -> Iterator[dict[str, Any]]:
-    """Yield all intact records, oldest first. Safe while a node writes. Raises `OSError`."""
+    """Yield all intact records, oldest first. Safe to call while a node is writing. May raise `OSError`."""
     for file in files(path):
         with file.open("rb") as lines:
             yield from (record for line in lines if (record := decode(line)) is not None)
 
 
 def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
-    """Iterate over the events that are recorded in the data directory `path`, the oldest first.
+    """Iterate over the events recorded in the data directory `path`, oldest first.
 
-    The events of clusters to which the directory belonged before are included. A node may be running, but need not be.
-    Damaged lines are skipped. Errors are raised during the iteration, not by the call itself.
+    Events from clusters that the directory previously belonged to are included. The node may be running or stopped.
+    Damaged lines are skipped. Errors are raised during iteration, not by the call itself.
 
     Returns:
-        A dict for each event, as docs/reference/events.md describes it. It has the keys `event`, `id`, `severity`,
+        A dict for each event, as described in docs/reference/events.md. It has the keys `event`, `id`, `severity`,
         `time` (in seconds since the epoch), `message` and `fields`, and names the node that recorded it.
 
     Raises:
         StorageRefusal: No node has recorded anything in `path`.
-        MissingPrivilege: This user may not read the files.
+        MissingPrivilege: The current user may not read the files.
         StorageFailed: The files cannot be read.
     """
     with refusals(Path(path)):
@@ -157,7 +157,7 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
 
 
 def last_sequence(path: Path) -> int:
-    """Return the number of the newest event, 0 if there is none."""
+    """Return the sequence number of the newest event, or 0 if there is none."""
     for file in reversed(files(path)):
         with file.open("rb") as lines:
             numbers = [int(record.get("sequence", 0)) for line in lines if (record := decode(line)) is not None]

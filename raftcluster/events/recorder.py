@@ -1,4 +1,4 @@
-"""The recorder of a node's events: into its own file first, then to the operating system's log."""
+"""Recording of a node's events, first in its own event file and then in the system log."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from raftcluster.internal.supervision import Supervision
 log = logging.getLogger("raftcluster.events")
 
 UNWRITTEN_EVENTS: Final = 1_000
-"""This many events are kept for a file that fails. Older ones are in the system's log alone."""
+"""Maximum number of events buffered while the file is failing. Older ones remain only in the system log."""
 
 
 class Recorder:
-    """Records the node's events. Any thread but the tick thread may use it, because recording waits for the disk."""
+    """Records the node's events. Thread-safe, but it blocks on the disk, so never use it on the tick thread."""
 
     def __init__(
         self,
@@ -35,32 +35,32 @@ class Recorder:
         clock: Callable[[], float] = time.time,
         kinds: Iterable[EventKind] = (),
     ) -> None:
-        """`node` is the content of node.json. `kinds` are the events that extensions add to the catalogue."""
+        """Create the recorder. `node` is the content of node.json, and `kinds` are the extensions' event kinds."""
         self.file = file
         self.outlet = outlet or SystemLog()
         self._origin = {name: str(node[name]) for name in ("cluster_id", "cluster", "node_id")} | {"node": node["name"]}
         self._clock = clock
         self._job = Job(Supervision.current().jobs, f"events are not written to {file.path}")
+        # Events not yet written to the file, oldest first.
         self._unwritten: deque[Event] = deque(maxlen=UNWRITTEN_EVENTS)
-        """The file has not taken these events yet, the oldest first."""
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may make a nested call.
         self._kinds = {kind.name: kind for kind in kinds} | CATALOGUE
 
     def write(self, name: str, **fields: Field) -> Event:
-        """Record an event of the kind `name`. It is on the disk when this returns.
+        """Record an event of the kind `name`. The event is on disk when this returns.
 
         Raises:
-            OSError: The disk has failed.
+            OSError: The disk failed.
             KeyError: There is no such kind.
-            ValueError: The fields are not those of the kind.
+            ValueError: The fields do not match those of the kind.
         """
         return self._announce(self._store(self._event(name, fields)))
 
     def note(self, name: str, **fields: Field) -> None:
-        """Record an event on which nothing depends.
+        """Record an event on a best-effort basis.
 
-        Unlike `write`, this only logs a failure of the file. The event is then in the system's log alone, until the
-        file takes events again.
+        Unlike `write`, this only logs a failure to write the file. The event is then only in the system log until the
+        file is writable again.
         """
         event = self._event(name, fields)
         try:
@@ -72,12 +72,12 @@ class Recorder:
         self._announce(event)
 
     def retry(self) -> None:
-        """Write the events that the file has not taken, if it does so now. Events are too rare to wait for the next."""
+        """Try to write the buffered events. Events are too rare to leave that until the next one is recorded."""
         with self._lock, suppress(Exception):
             self._write_unwritten()
 
     def _store(self, event: Event) -> Event:
-        """Write an event after all earlier ones, and return it with its number."""
+        """Write an event after any buffered ones, and return it with its sequence number."""
         with self._lock:
             self._write_unwritten()
             return replace(event, sequence=self._append(event))
@@ -108,10 +108,10 @@ class Recorder:
         if set(fields) != set(kind.fields):
             raise ValueError(f"{name} has the fields {sorted(kind.fields)}, not {sorted(fields)}")
         event = Event(kind, self._clock(), 0, **self._origin, fields=fields)
-        encode(event.record())  # An event that no file can take must not hold up the later ones.
+        encode(event.record())  # Fail early, so that an unencodable event cannot block later ones.
         return event
 
     def close(self) -> None:
-        """Close the file. A second call does nothing."""
+        """Close the event file. Idempotent."""
         self.file.close()
         self._job.close()

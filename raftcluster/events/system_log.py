@@ -1,13 +1,13 @@
-"""The operating system's event log: the journal, or the local syslog daemon on hosts without a journal.
+"""Output to the system log: the journal, or the local syslog daemon on hosts without a journal.
 
-Sending never blocks: a log daemon that does not read loses the event, which is in the node's own file all the same.
+Sending never blocks. If the log daemon is not reading, it misses the event, which is still in the node's own file.
 
-The journal takes datagrams of fields (https://systemd.io/JOURNAL_NATIVE_PROTOCOL/). Each field is `NAME=value` and a
-line feed. A value that contains a line feed is sent with its length, in 64 bits little endian, instead of the equals
-sign.
+The journal accepts datagrams of fields (https://systemd.io/JOURNAL_NATIVE_PROTOCOL/). Each field is `NAME=value`
+followed by a newline. If the value contains a newline, the equals sign is replaced by a newline and the value's length,
+as a 64-bit little-endian integer.
 
-`/dev/log` takes lines as syslog(3) writes them (RFC 3164, 4.1, without a host name), because rsyslog and syslog-ng
-would take RFC 5424 for plain text there. The fields follow as structured data of RFC 5424, 6.3.
+`/dev/log` is sent lines in the format of syslog(3) (RFC 3164, 4.1, without a host name), because rsyslog and syslog-ng
+would treat RFC 5424 as plain text there. The fields are appended as structured data (RFC 5424, 6.3).
 """
 
 from __future__ import annotations
@@ -33,32 +33,32 @@ JOURNAL: Final = "/run/systemd/journal/socket"
 SYSLOG: Final = "/dev/log"
 SYNC_SECONDS: Final = 10.0
 LATE_SECONDS: Final = 60.0
-"""Log daemons stamp a message when it arrives, so an older one says its time in its text."""
+"""Age beyond which a message includes its own time, because log daemons timestamp messages on arrival."""
 FACILITY: Final = 3
-"""This is syslog's facility `daemon`."""
+"""The syslog facility `daemon`."""
 ENTERPRISE: Final = "raftcluster@32473"
-"""SD-ID; RFC 5612 reserves 32473 for examples, and the project has no number of its own."""
+"""The SD-ID. The project has no enterprise number, so it uses 32473, which RFC 5612 reserves for examples."""
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 
 @dataclass(frozen=True, slots=True)
 class SystemLog:
-    """The sockets are looked for at each event, since daemons come and go. Any thread may use it."""
+    """Sender to the journal or syslog. Thread-safe. Connects for each event, since daemons come and go."""
 
     journal: str | None = JOURNAL
     syslog: str | None = SYSLOG
     is_retried: bool = False
-    """The sender tries again: a refused event is not worth a log line, and an event may be late."""
+    """Whether the caller retries. If so, failures to send are not logged, and events may arrive late."""
     facility: int = FACILITY
 
     def system(self) -> str:
-        """Return the log that would take an event now: "the journal", "syslog", or ""."""
+        """Return the log that would currently receive events: "the journal", "syslog", or "" for none."""
         if self.journal is not None and os.path.exists(self.journal):
             return "the journal"
         return "syslog" if self.syslog is not None and os.path.exists(self.syslog) else ""
 
     def send(self, event: Event) -> str:
-        """Send the event; returns the log that took it: "journal", "syslog", or ""."""
+        """Send the event, and return the log that accepted it: "journal", "syslog", or "" for none."""
         suffix = f" (at {iso_time(event.time)})" if self.is_retried and time.time() - event.time > LATE_SECONDS else ""
         datagram = journal_datagram(event, self.facility, suffix)
         if self.journal is not None and self._send(self.journal, datagram, is_large_allowed=True):
@@ -68,7 +68,7 @@ class SystemLog:
         return ""
 
     def send_text(self, program: str, seconds: float, text: str) -> str:
-        """`send` for a plain line of information under another program's name."""
+        """Like `send`, but for a plain line at `info` severity, logged under another program's name."""
         severity = SEVERITIES["info"]
         fields = {"MESSAGE": text, "PRIORITY": severity, **_origin_fields(program, self.facility, seconds)}
         datagram = b"".join(_journal_field(name, str(value)) for name, value in fields.items())
@@ -78,7 +78,7 @@ class SystemLog:
         return "syslog" if self.syslog is not None and self._send(self.syslog, line.encode()) else ""
 
     def sync(self) -> bool:
-        """Have the journal write to disk what it has received, since it acknowledges no datagram. True if it did."""
+        """Flush the journal to disk, since it does not acknowledge datagrams. Return True on success."""
         command = shutil.which("journalctl")
         if self.journal is None or command is None or not os.path.exists(self.journal):
             return False
@@ -90,9 +90,9 @@ class SystemLog:
         return done.returncode == 0
 
     def _send(self, path: str, data: bytes, *, is_large_allowed: bool = False) -> bool:
-        """Send a datagram.
+        """Send a datagram, and return whether it was sent.
 
-        Return False if nothing listens at `path`, its queue is full, or this process has no descriptor left.
+        Sending fails if nothing listens at `path`, its queue is full, or this process is out of file descriptors.
         """
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
@@ -102,7 +102,7 @@ class SystemLog:
                 except OSError as error:
                     if not is_large_allowed or error.errno not in (errno.EMSGSIZE, errno.ENOBUFS):
                         raise
-                    # The journal takes data that is too large for a datagram as a sealed file.
+                    # The journal accepts data that is too large for a datagram as a sealed file.
                     with memory_file("raftcluster-event", data) as descriptor:
                         socket.send_fds(sender, [b""], [descriptor], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
         except OSError as error:
@@ -130,7 +130,7 @@ def _origin_fields(program: str, facility: int, seconds: float) -> dict[str, str
 
 
 def iso_time(seconds: float) -> str:
-    """Return a time as RFC 5424 has it."""
+    """Format a time as an RFC 5424 timestamp."""
     return datetime.fromtimestamp(seconds, UTC).isoformat("T", "microseconds").replace("+00:00", "Z")
 
 
@@ -159,7 +159,7 @@ def _journal_field(name: str, value: str) -> bytes:
 
 
 def syslog_line(event: Event, pid: int, facility: int = FACILITY, suffix: str = "") -> bytes:
-    """Return the event as a local syslog daemon reads it, without a line end."""
+    """Format the event for a local syslog daemon, without a trailing newline."""
     fields = {
         "event": event.kind.name,
         "id": event.kind.id,
@@ -174,7 +174,7 @@ def syslog_line(event: Event, pid: int, facility: int = FACILITY, suffix: str = 
 
 
 def syslog_time(seconds: float) -> str:
-    """Return a time as syslog(3) writes it."""
+    """Format a time as syslog(3) does."""
     at = time.localtime(seconds)  # RFC 3164: local time, with English months whatever the process's locale
     return f"{_MONTHS[at.tm_mon - 1]} {at.tm_mday:2d} {at.tm_hour:02d}:{at.tm_min:02d}:{at.tm_sec:02d}"
 
@@ -187,5 +187,5 @@ def _syslog_value(value: Field) -> str:
 
 
 def escaped(value: str) -> str:
-    """Return a printable value of structured data: RFC 5424, 6.3.3."""
+    """Escape a printable string for use as a structured data value (RFC 5424, 6.3.3)."""
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("]", "\\]")
