@@ -4,11 +4,11 @@
     with raftcluster.Node.open("/var/lib/raftcluster", product="mail-gateway/4.2") as node:
         verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
 
-A program keeps its own data the same on every host with `raftcluster.objects`. If it needs nothing else, it creates
-its cluster with `init(..., mail=False)`.
+An application replicates its own data to every host with `raftcluster.objects`. If that is all it needs, it creates its
+cluster with `init(..., mail=False)`.
 
-`Node` is the library; `Service` is a node with its policy server and control socket. Importing this package starts
-nothing, and loads the engine, the storage and TLS only when a name is used that needs them.
+`Node` is the library's entry point; `Service` is a node with its policy server and control socket. Importing this
+package starts nothing. The engine, the storage and TLS are loaded lazily, when a name that needs them is first used.
 """
 
 from __future__ import annotations
@@ -195,9 +195,9 @@ _HOMES: typing.Final = {
     "raftcluster.server.call_server": "WorkerServer",
     "raftcluster.transport.interpreter": "set_interpreter",
 }
-"""Maps each module to the names above that it defines. They are imported when they are first used."""
+"""Maps each module to the public names that it defines. They are imported lazily, on first use."""
 
-if not typing.TYPE_CHECKING:  # Type checkers cannot compute it, and take `import name as name` for public.
+if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `import name as name` as public.
     __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_HOMES.values()).split() + ["backup"]
 
 

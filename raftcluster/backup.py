@@ -1,4 +1,4 @@
-"""Backups, and new clusters from a backup or from the survivor of a lost quorum.
+"""Taking backups, and creating a new cluster from a backup or from the survivor of a lost quorum.
 
 node.backup("/srv/backup/monday")                    back up a running cluster
 raftcluster.backup.verify("/srv/backup/monday")      verify a backup, and summarize it

@@ -1,36 +1,36 @@
-"""The library's errors. The class of an error says whether the command was applied.
+"""The library's errors. The class of an error indicates whether the command was applied.
 
 * `Unavailable`: It was not applied, and a retry is safe.
 * `OutcomeUnknown`: It may have been applied. Retry with the same request id, or read the state to find out.
 * `Rejected`: It was not applied, and never will be in this form.
 
-A `Refusal` is a kind of `Rejected` that comes from the environment, such as a directory, a port, a certificate or a
-disk. An error names the thing that it is about in `subject`, and what helps in `remedy`.
+A `Refusal` is a kind of `Rejected` caused by the environment, such as a directory, a port, a certificate or a disk. An
+error's `subject` names what it is about, and its `remedy` suggests a fix.
 """
 
 from __future__ import annotations
 
 SAME_ID = "ask again with the same request id"
-"""This is the remedy that an `OutcomeUnknown` gives."""
+"""The standard remedy for an `OutcomeUnknown`."""
 
 
 class RaftclusterError(Exception):
-    """The base of every error that this library raises on purpose.
+    """Base class of all errors that this library raises deliberately.
 
-    A program may rely on the attributes `code`, a short text, and `exit_code`, with which the command line ends. They
-    stay the same in later versions, while the message may change.
+    Applications can rely on the attributes `code`, a short string, and `exit_code`, the command line's exit status.
+    Both are stable across versions, whereas the message may change.
     """
 
     code = "error"
     exit_code = 1
 
     def __init__(self, message: str, *, subject: str = "", remedy: str = "") -> None:
-        """Make an error. Its arguments become attributes of the same names.
+        """Create an error. The arguments become attributes of the same names.
 
         Args:
-            message: What has happened.
-            subject: The name of the thing that it is about, such as a key, a node or a path.
-            remedy: What helps. `str(error)` shows it in brackets after the message.
+            message: What happened.
+            subject: The name of what the error is about, such as a key, a node or a path.
+            remedy: A suggested fix. `str(error)` shows it in parentheses after the message.
         """
         super().__init__(message)
         self.message = message
@@ -46,7 +46,7 @@ class RaftclusterError(Exception):
 
 
 class Unavailable(RaftclusterError):
-    """The command was not applied. A retry is safe, at this node or at another."""
+    """The command was not applied. A retry is safe, on this node or another."""
 
     code = "unavailable"
     exit_code = 5
@@ -73,7 +73,7 @@ class Refusal(Rejected):
 
 
 class Forked(Rejected):
-    """A forked process has used an object that belongs to its parent, such as a node or a lease."""
+    """A forked process used an object that belongs to its parent, such as a node or a lease."""
 
     code = "forked"
 
@@ -103,7 +103,7 @@ class StorageRefusal(Refusal):
 
 
 class DataVersion(StorageRefusal):
-    """The stored data or the cluster needs another version of the program or of its state machines."""
+    """The stored data or the cluster requires a different version of the application or of its state machines."""
 
     code = "data-version"
 
@@ -121,7 +121,7 @@ class StorageFailed(StorageRefusal):
 
 
 class Removed(Refusal):
-    """This node was removed from its cluster. It has stopped and does not start until it has joined again."""
+    """This node was removed from its cluster. It has stopped, and will not start until it joins again."""
 
     code = "removed"
     exit_code = 13
@@ -142,42 +142,42 @@ class BackupDamaged(Refusal):
 
 
 class BackupForeign(Refusal):
-    """The backup is of another product, has other tables, or has a newer format."""
+    """The backup is from a different product, has different tables, or has a newer format."""
 
     code = "backup-foreign"
     exit_code = 12
 
 
 class BackupIncomplete(RaftclusterError):
-    """The backup is written and can be restored, but lacks held messages that it was meant to have."""
+    """The backup was written and can be restored, but lacks some held messages that it should contain."""
 
     code = "backup-incomplete"
     exit_code = 19
 
 
 class AddressInUse(Refusal):
-    """The address to listen on is in use, or does not belong to this host."""
+    """The listen address is in use, or does not belong to this host."""
 
     code = "address-in-use"
     exit_code = 9
 
 
 class MissingPrivilege(Refusal):
-    """The operating system does not permit the action to this user."""
+    """The operating system does not permit this user to perform the action."""
 
     code = "missing-privilege"
     exit_code = 10
 
 
 class LinkRefused(Refusal):
-    """A node refused the link because of another cluster or version, an unknown certificate or a removed member."""
+    """A node refused the link because of a cluster or version mismatch, an unknown certificate or a removed member."""
 
     code = "link-refused"
     exit_code = 11
 
 
 class OtherCluster(LinkRefused):
-    """The peer belongs to another cluster: two of them run on one host, or an address was reassigned."""
+    """The peer belongs to another cluster: two clusters run on one host, or an address was reassigned."""
 
     code = "other-cluster"
     exit_code = 15

@@ -1,4 +1,4 @@
-"""The interface for extensions: parts of a program that run inside each node, as the mail features do.
+"""The interface for extensions: parts of an application that run inside each node, as the mail features do.
 
     class Quota(Extension):
         name = "quota"
@@ -68,7 +68,7 @@ __all__ = [
 
 
 class ExtendedNode(Host, Protocol):
-    """The part of `Node` that an extension may use. Handles of replicated objects take it as they take a node."""
+    """The part of `Node` that an extension may use. Handles of replicated objects accept it in place of a node."""
 
     @property
     def config(self) -> Config:
@@ -76,7 +76,7 @@ class ExtendedNode(Host, Protocol):
 
     @property
     def lease(self) -> Leases:
-        """The leases, by which one member at a time does a job."""
+        """The leases, which let one member at a time run a job."""
 
     @property
     def notifications(self) -> Notifications:
@@ -84,7 +84,7 @@ class ExtendedNode(Host, Protocol):
 
     @property
     def objects(self) -> ObjectReads:
-        """What the handles of replicated objects read through."""
+        """The interface through which the handles of replicated objects read."""
 
     @property
     def members(self) -> Members:
@@ -99,56 +99,56 @@ class ExtendedNode(Host, Protocol):
         """True for a node that only votes."""
 
     def schemas(self) -> dict[str, int]:
-        """Return the schemas of the running state machines by name. One that a `Migration` adds is absent at first."""
+        """Return the running state machines' schemas by name. One added by a `Migration` appears once it runs."""
 
     def status(self) -> NodeStatus:
-        """Return the node's status. A reporting hook that calls this gets the extensions' last answers in it."""
+        """Return the node's status. Called from a reporting hook, it contains the extensions' previous answers."""
 
     def overview(self) -> ClusterOverview:
         """Return each member's status. This waits for the members, so a reporting hook must not call it."""
 
 
 class TickHost(Host, Protocol):
-    """The short way to the thread that applies the log, for an extension that submits very many commands.
+    """Direct access to the tick thread, which applies the log, for extensions that submit very many commands.
 
-    Unlike the node, it copies neither commands nor results, so neither may be changed afterwards.
+    Unlike the node, it copies neither commands nor results, so neither may be modified afterward.
     """
 
     def is_tick_thread(self) -> bool:
-        """Return True if it is called on that thread, where nothing may wait."""
+        """Return True if called on the tick thread, where nothing may block."""
 
     def call_soon(self, work: Callable[[], None]) -> None:
-        """Have that thread call `work` before it sends the commands that it has collected."""
+        """Schedule `work` on the tick thread, to run before that thread sends the commands that it has collected."""
 
     def outage(self) -> Outage | None:
-        """Return the present outage, or None while this node hears a leader."""
+        """Return the current outage, or None while this node is hearing from a leader."""
 
     def has_cluster_time(self) -> bool:
-        """Return True if this node has heard the cluster time since its start. Call it inside a `query`.
+        """Return True if this node has received the cluster time since it started. Call it inside a `query`.
 
-        Until then, the time that a query gets stands still at the last entry that the node has applied.
+        Until then, the time passed to a query stays frozen at that of the last entry that the node applied.
         """
 
     def wait_for_peers(self, deadline: float) -> None:
-        """Wait until each linked member has finished the entries that it is applying, but only for some seconds.
+        """Wait, for a few seconds at most, until each linked member has finished the entries that it is applying.
 
-        A commit waits only for a majority. Call this between commands that take long to apply, or else a slower member
-        falls further and further behind. Observers are not waited for. Do not call it on the thread that applies the
-        log.
+        A commit waits only for a majority. Call this for backpressure between commands that are slow to apply, or else
+        a slower member falls further and further behind. Observers are not waited for. Do not call it on the tick
+        thread.
 
         Args:
-            deadline: The longest wait in seconds. The call then returns without an error.
+            deadline: Timeout in seconds, after which the call returns without an error.
         """
 
     def wait_for_lines(self, deadline: float) -> None:
-        """Do as `wait_for_peers` does, but skip members that have gone silent. The library paces uploads with this."""
+        """Like `wait_for_peers`, but skip members that have gone silent. The library throttles uploads with this."""
 
 
 class MemberLinks(Protocol):
-    """This node's connections to the other members, which are given by their ids."""
+    """This node's connections to the other members, which are identified by id."""
 
     def links(self) -> dict[str, LinkInfo]:
-        """Return the members that have a link now. The key `streams` of each `hello` lists the kinds that it serves."""
+        """Return the currently linked members. The `streams` key of each `hello` lists the stream kinds it serves."""
 
     def open_stream(self, peer: str, kind: str) -> Stream:
         """Open a stream to a member's `StreamService` of this kind. The caller closes it.
@@ -157,65 +157,65 @@ class MemberLinks(Protocol):
         """
 
     def label(self, peer: str) -> str:
-        """Return the member's name and address, for a message."""
+        """Return the member's name and address, for use in messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeContext:
-    """What a node gives to its extensions."""
+    """The resources that a node provides to its extensions."""
 
     node: ExtendedNode
     """The node, with its commands, reads and APIs."""
     directory: Path
     """The data directory. An extension writes only to its own `folders` there."""
     local: LocalStore
-    """Rows that only this node has. Begin each key with the extension's name."""
+    """Unreplicated rows of this node. Prefix each key with the extension's name."""
     links: MemberLinks
     """The connections to the other members."""
     host: TickHost
-    """The short way for frequent commands."""
+    """The fast path for frequent commands."""
     closing: threading.Event
-    """This is set when the node begins to close, so that a wait can end."""
+    """Set when the node starts closing, so that waits can be interrupted."""
 
 
 class StreamService(NamedTuple):
-    """Serves one kind of stream to other members, over the cluster's mutual TLS."""
+    """A handler that serves one kind of stream to other members, over the cluster's mutual TLS."""
 
     serve: Callable[[Stream], None]
-    """Answers one stream, on a thread of its own. The stream is closed when it returns."""
+    """Handles one stream, on its own thread. The stream is closed when the function returns."""
     at_once: int
-    """This many streams are served at once. Further ones are refused."""
+    """Maximum number of streams served concurrently. Any more are refused."""
 
 
 class CheckCounts(NamedTuple):
-    """The checks since the start of the node, for an extension that answers them even if the cluster cannot."""
+    """Counts of checks since the node started, for an extension that answers them even if the cluster cannot."""
 
     decided: int = 0
-    """The number of checks that the cluster has decided."""
+    """The number of checks that the cluster decided."""
     degraded: int = 0
     """The number of checks that were answered without the cluster."""
 
 
 class Metric(NamedTuple):
-    """A figure for Prometheus. The node adds the labels `cluster` and `node`."""
+    """A Prometheus metric. The node adds the labels `cluster` and `node`."""
 
     name: str
-    """The name without the prefix `raftcluster_`. If it ends in `_total`, the metric is a counter, and else a gauge."""
+    """The name without the prefix `raftcluster_`. A name ending in `_total` is a counter, any other a gauge."""
     help: str
     values: float | Mapping[Any, float | None] | None
-    """The number; with `labels`, a number for each value or tuple of values of the labels. None is left out."""
+    """A number or, with `labels`, a mapping from label values (or tuples of them) to numbers. None is omitted."""
     labels: Sequence[str] = ()
 
 
 class Histogram(NamedTuple):
-    """A distribution for Prometheus, named like a `Metric`."""
+    """A Prometheus histogram, named like a `Metric`."""
 
     name: str
     help: str
     bounds: Sequence[float]
     """The upper bounds of the buckets, ascending."""
     counts: Sequence[int]
-    """The number of observations in each bucket, and last the number of those above all bounds."""
+    """The number of observations in each bucket, followed by the number above all bounds."""
     total: float
     """The sum of all observations."""
 
@@ -225,25 +225,26 @@ TokenScope = Literal["page", "metrics", "desk"]
 
 
 class Route(NamedTuple):
-    """An address of the node's web server."""
+    """An endpoint of the node's web server."""
 
     content_type: str
     body: Callable[..., Awaitable[str | bytes]]
-    """Returns the answer. It runs on the web server's event loop, so it must not block.
+    """Returns the response body. It runs on the web server's event loop, so it must not block.
 
-    An error of raftcluster becomes the status 503. With POST, `Rejected` becomes 422.
+    A raftcluster error results in status 503. For POST, `Rejected` results in 422.
     """
     scopes: tuple[TokenScope, ...] = ()
-    """The tokens that open it. Without any, it is public."""
+    """The token scopes that grant access. If empty, the route is public."""
     method: Literal["GET", "POST"] = "GET"
-    """With POST, `body` gets the name of the token's holder (empty if there is none) and the body of the request."""
+    """The HTTP method. For POST, `body` receives the token holder's name (empty if none) and the request body."""
 
 
 class PagePart(NamedTuple):
-    """What an extension adds to the status page. It is public, so data must come from the overview or a `Route`.
+    """An extension's part of the status page. It is public, so any data must come from the overview or a `Route`.
 
-    The script joins the page with `addPart`. It may import `ask(path)` from `./elements.js`, which returns the text of
-    a `Route` and sends the page's token, and `show(id, ...children)`, which fills an element with strings and elements:
+    The script registers with the page through `addPart`. From `./elements.js` it may import `ask(path)`, which fetches
+    the text of a `Route` using the page's token, and `show(id, ...children)`, which fills an element with strings and
+    elements:
 
         import { ask, show } from "./elements.js";
         import { addPart } from "./parts.js";
@@ -253,36 +254,40 @@ class PagePart(NamedTuple):
           clear: () => show("quota-users"),
         });
 
-    A part may have these functions:
+    A part may define these functions:
 
     * `showOverview(overview)` is called every two seconds with `Node.overview`.
-    * `clear()` is called when the reader signs out, and removes what was secret.
-    * `memberFacts(member)` returns pairs of a name and a string, for the card of a member that answers.
-    * `outageNote(member)` returns a sentence about the page's own member, for the time without a leader.
+    * `clear()` is called when the user signs out, and removes any secret data.
+    * `memberFacts(member)` returns pairs of a name and a string, for the card of a member that responds.
+    * `outageNote(member)` returns a sentence about the page's own member, shown while there is no leader.
     """
 
     cards: str = ""
-    """The markup below the members, such as `<section class="card">...</section>`. Begin each id with the name."""
-    script: str = ""
-    """A JavaScript module, which is served as `/NAME.js`. The page runs no script that stands in the markup."""
-    style: str = ""
-    """A style sheet, which is served as `/NAME.css`."""
-    view: str = ""
-    """Hidden markup that takes the place of the members and cards, for the tokens of another scope than `page`.
+    """Markup shown below the members, such as `<section class="card">...</section>`.
 
-    The script's part then names that `scope`. Its `askSession(signal)` asks a route for JSON at the sign-in, and its
-    `openView(session, onRefused)` shows the view. It calls `onRefused` when the token is no longer accepted.
+    Prefix each id with the extension's name.
+    """
+    script: str = ""
+    """A JavaScript module, served as `/NAME.js`. The page does not run inline scripts in the markup."""
+    style: str = ""
+    """A style sheet, served as `/NAME.css`."""
+    view: str = ""
+    """Hidden markup that replaces the members and cards for tokens with a scope other than `page`.
+
+    The script's part then specifies that `scope`. Its `askSession(signal)` fetches JSON from a route at sign-in, and
+    its `openView(session, onRefused)` shows the view, and calls `onRefused` when the token is no longer accepted.
     """
 
 
 class RecordedFiles(ABC):
     """Files that an extension keeps in its folders, each of which is recorded by a row of a replicated table.
 
-    A backup `with_mail` has the files that its rows record. The methods run on the backup's thread, and may wait.
+    A backup made `with_mail` contains the files that its rows record. The methods run on the backup's thread, and may
+    block.
     """
 
     name: str
-    """What the files are, in the plural, such as "held messages". Backups store it, so it must not change."""
+    """A plural name for the files, such as "held messages". Backups store it, so it must not change."""
     table: str
     """The table with the records, as `MACHINE.TABLE`."""
 
@@ -292,14 +297,14 @@ class RecordedFiles(ABC):
 
     @abstractmethod
     def copies(self, name: str) -> Iterator[BinaryIO]:
-        """Open one copy of a file after the other, the nearest first. The backup takes the first intact one.
+        """Yield the open copies of a file one at a time, nearest first. The backup uses the first intact one.
 
         Each copy must be seekable. The caller closes it.
         """
 
     @abstractmethod
     def is_recorded(self, name: str) -> bool:
-        """Return True if the file still has its record. Only then is a backup incomplete without it."""
+        """Return True if the file still has its record. A missing file makes a backup incomplete only if it does."""
 
     def count_expired(self, rows_of: Callable[[str], Iterable[tuple[bytes, bytes]]], time: int) -> int:
         """Return how many restored files have expired, so that `restore` can warn. The extension is not open.
@@ -316,99 +321,104 @@ class RecordedFiles(ABC):
 
         Args:
             directory: The data directory.
-            files: The name of each file, and its content in pieces. Check a name before you use it in a path.
+            files: The name of each file, and its content in chunks. Validate a name before you use it in a path.
         """
 
     def count_absent(self, directory: Path, names: Iterable[str]) -> int:
-        """Return how many of the files with these names a stopped node lacks, so that `recover` can say so.
+        """Return how many of the named files a stopped node lacks, so that `recover` can report it.
 
         `directory` is the node's data directory. The extension is not open.
         """
         return 0
 
     def count_only_on(self, node_id: str) -> int:
-        """Return the number of recorded files that this member has, and no other member that answers.
+        """Return the number of recorded files that the member `node_id` has and no other responding member has.
 
-        `members.remove` asks this about a running member, on its caller's thread, and refuses unless it falls to 0.
+        `members.remove` calls this for a running member, on its caller's thread, and refuses the removal unless the
+        number drops to 0.
         """
         return 0
 
 
 class Extension:
-    """The base of extensions. Every hook is optional, and by default adds nothing.
+    """Base class for extensions. Every hook is optional, and by default adds nothing.
 
     An instance serves one node, from `open` to `close`. The attributes are read before `open`, and also by `join`,
     `restore` and the other functions that work without a running node.
 
-    The hooks from `status` to `destroy_notes` report something. They are called between `start` and `close`, on any
-    thread but the one that applies the log, and also several at once. They may read the local tables, but must not wait
-    for a quorum, the network or the disk. If one raises, returns something wrong or takes more than a second, the node
-    goes on without its answer, and raises the alarm `extension` until the hook works again. If the hook is only late,
-    or raises `Unavailable`, its last answer stands.
+    The hooks from `status` to `destroy_notes` are the reporting hooks. They are called between `start` and `close`, on
+    any thread except the tick thread, and possibly concurrently. They may read the local tables, but must not wait for
+    a quorum, the network or the disk. If a hook raises, returns an invalid answer or takes more than a second, the node
+    continues without its answer, and raises the `extension` alarm until the hook works again. If the hook is merely
+    late, or raises `Unavailable`, its previous answer is used.
     """
 
     name: str
-    """The extension's name, unique in the node."""
+    """The extension's name, unique within the node."""
     machines: Sequence[StateMachine | Migration] = ()
-    """Its replicated objects and other state machines, as for `Node.open`. Every member needs the same ones."""
-    calls: Iterable[Call] = ()
-    """What workers and administrators may ask it over the node's sockets."""
-    folders: Collection[str] = ()
-    """The names of its folders in the data directory, which it creates itself.
+    """The extension's replicated objects and other state machines, as for `Node.open`.
 
-    They belong to the host: `rejoin` keeps them, and `destroy` removes them. A backup can contain only those of
-    their files that `recorded_files` describes.
+    Every member must have the same ones.
+    """
+    calls: Iterable[Call] = ()
+    """The calls that workers and administrators may make to the extension over the node's sockets."""
+    folders: Collection[str] = ()
+    """The names of the extension's folders in the data directory. The extension creates them itself.
+
+    They belong to the host: `rejoin` keeps them, and `destroy` removes them. A backup can contain only the files in
+    them that `recorded_files` describes.
     """
     recorded_files: Sequence[RecordedFiles] = ()
-    """The kinds of its files that a backup `with_mail` contains."""
+    """The kinds of the extension's files that a backup made `with_mail` contains."""
     audit_trails: Sequence[AuditTrail] = ()
-    """The numbered changes of its state machines, for `Node.audit` and the events."""
+    """The audit trails of the extension's state machines, for `Node.audit` and for events."""
     event_kinds: Sequence[EventKind] = ()
-    """The kinds of the events that its audit trails name."""
+    """The event kinds that the extension's audit trails use."""
     cluster_alarms: Collection[str] = ()
-    """The codes of those of its alarms that every member finds alike. Each is announced once, not once per member."""
+    """Codes of the extension's alarms that all members detect alike. Each is announced once, not per member."""
 
-    # ---- Its life
+    # ---- Lifecycle
 
     def open(self, context: NodeContext) -> None:
-        """Build the extension's parts. The node does not run yet, so neither send commands nor read tables.
+        """Set up the extension. The node is not running yet, so do not send commands or read tables.
 
         If this or `start` raises, the node does not start, and `Node.open` raises the same error.
         """
 
     def start(self) -> None:
-        """Start the extension's threads. The node runs, but may not have a leader yet.
+        """Start the extension's threads. The node is running, but may not have a leader yet.
 
-        A read in this method does not wait for a node that has just joined, and so may find empty tables. A read on the
-        extension's threads, or in `wait_ready`, has the cluster's data.
+        A read in this method does not wait for a newly joined node to catch up, so it may find empty tables. A read on
+        the extension's threads, or in `wait_ready`, sees the cluster's data.
         """
 
     def wait_ready(self, seconds: float) -> None:
-        """Wait at most `seconds` for what `Node.open` should not return without. The node has a leader.
+        """Wait up to `seconds` for whatever must be ready before `Node.open` returns. The node has a leader.
 
-        Each `Node.wait_ready` calls this, so it may be called often, or with `ready_seconds=0` never.
+        Every `Node.wait_ready` calls this, so it may be called many times or, with `ready_seconds=0`, never.
         """
 
     def serving(self, wait_for_quorum: Callable[[], None]) -> AbstractContextManager[object]:
-        """Return a context in which the extension listens on sockets of its own.
+        """Return a context manager within which the extension listens on its own sockets.
 
-        A `Service` enters it before it reports its start, and leaves it before the node stops. A plain `Node` does
-        not use it. `wait_for_quorum` returns when the node has a quorum, or after ten seconds.
+        A `Service` enters it before reporting that it has started, and exits it before the node stops. A plain `Node`
+        does not use it. `wait_for_quorum` returns when the node has a quorum, or after ten seconds.
         """
         return nullcontext()
 
     def close(self) -> None:
-        """End the extension's threads and waits. This is called once if `open` was called, even if that has failed.
+        """Stop the extension's threads and waits. Called once if `open` was called, even if `open` failed.
 
-        Extensions are closed in reverse order, after `NodeContext.closing` was set.
+        Extensions are closed in reverse order, after `NodeContext.closing` has been set.
         """
 
-    # ---- What it reports
+    # ---- Reporting hooks
 
     def status(self) -> Mapping[str, Any]:
-        """Return the keys that it adds to the node's status, with values that JSON can hold.
+        """Return the keys to add to the node's status, with JSON-serializable values.
 
-        Begin them with the extension's name. A key that the node or an earlier extension has is a wrong answer.
+        Prefix the keys with the extension's name. A key that the node or an earlier extension already uses makes the
+        answer invalid.
         """
         return {}
 
@@ -417,16 +427,16 @@ class Extension:
         return ()
 
     def alarms(self) -> Mapping[str, str]:
-        """Return its present faults, each as a code and a message that names the remedy.
+        """Return the extension's current faults, as a mapping from code to a message that includes the remedy.
 
-        This is asked twice a second, and for each status. A fault that lasts for two seconds becomes an alarm on all
-        members, until it is gone. A code has up to 63 lower case letters, digits, `_` and `-`. Begin it with the
+        Called twice a second, and for each status. A fault that persists for two seconds becomes an alarm on all
+        members until it clears. A code consists of up to 63 lowercase letters, digits, `_` and `-`. Prefix it with the
         extension's name.
         """
         return {}
 
     def unready_reason(self) -> str | None:
-        """Return why `/ready` must fail on this node, or None. The text is public."""
+        """Return the reason why `/ready` must fail on this node, or None. The reason is publicly visible."""
         return None
 
     def check_counts(self) -> CheckCounts:
@@ -434,43 +444,43 @@ class Extension:
         return CheckCounts()
 
     def metrics(self) -> Iterable[Metric | Histogram]:
-        """Return its figures for `/metrics`."""
+        """Return the extension's metrics for `/metrics`."""
         return ()
 
     def worker_facts(self) -> Mapping[str, Value]:
-        """Return what workers must know even while the node is down. They find it in `Worker.about`.
+        """Return facts that workers need even while the node is down. Workers find them in `Worker.about`.
 
-        This is asked once a second. The keys are missing there while the hook fails.
+        Called once a second. While the hook fails, its keys are missing from `Worker.about`.
         """
         return {}
 
     def overview_answer(self) -> Mapping[str, Any]:
-        """Return the keys that it adds to this node's answer when a member makes an overview."""
+        """Return the keys to add to this node's answer when a member collects an overview."""
         return {}
 
     def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:
-        """Add its keys to `overview`. `answers` has the answer of each member that has given one, by its id."""
+        """Add the extension's keys to `overview`. `answers` maps the id of each responding member to its answer."""
 
     def destroy_notes(self) -> Sequence[str]:
         """Return what `raftcluster destroy` tells the operator: what stays on this host, and what is left to do."""
         return ()
 
-    # ---- What it serves
+    # ---- Services
 
     def streams(self) -> Mapping[str, StreamService]:
-        """Return the kinds of stream that it serves to other members. This is asked once, after `open`.
+        """Return the kinds of stream that the extension serves to other members. Called once, after `open`.
 
-        A stream may arrive before `start`, and while the node closes.
+        A stream may arrive before `start`, and while the node is closing.
         """
         return {}
 
     def routes(self) -> Mapping[str, Route]:
-        """Return the addresses that it adds to the web server, by their paths. This is asked when that starts.
+        """Return the routes to add to the web server, by path. Called when the web server starts.
 
-        A path begins with a slash and the extension's name, and does not end in a slash.
+        A path starts with a slash and the extension's name, and does not end in a slash.
         """
         return {}
 
     def page_part(self) -> PagePart:
-        """Return what it adds to the status page, such as a card. This is asked when the web server starts."""
+        """Return the extension's part of the status page, such as a card. Called when the web server starts."""
         return PagePart()

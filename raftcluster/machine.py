@@ -1,4 +1,4 @@
-"""The protocol of a replicated state machine, and of the tables that it works on. `StateMachine` lists its duties."""
+"""Protocols for replicated state machines and their tables. `StateMachine` describes the contract."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Protocol, runtime_checkable
 from raftcluster.codec import Value
 
 REQUIRED = ("name", "schema", "tables", "apply")
-"""Every `StateMachine` must have these attributes. Its other parts are optional."""
+"""The attributes that every `StateMachine` must have. The others are optional."""
 
 
 class ReadTables(Protocol):
-    """The tables of one state machine, for reading. They are valid only during the call to which they are passed."""
+    """Read access to the tables of one state machine. Valid only during the call to which it is passed."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return the value of `key` in `table`, or None if there is no such row."""
@@ -20,13 +20,13 @@ class ReadTables(Protocol):
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = 1000
     ) -> list[tuple[bytes, bytes]]:
-        """Read a range of rows in the order of their keys.
+        """Read a range of rows in key order.
 
         Args:
             table: One of the names in the state machine's `tables`.
-            start: The range begins at this key.
-            stop: The range ends before this key, or with None at the end of the table.
-            limit: The most rows to return.
+            start: Inclusive lower bound.
+            stop: Exclusive upper bound, or None for the end of the table.
+            limit: Maximum number of rows to return.
 
         Returns:
             The key and the value of each row.
@@ -34,9 +34,9 @@ class ReadTables(Protocol):
 
 
 class Tables(ReadTables, Protocol):
-    """The tables of one state machine, for reading and writing.
+    """Read and write access to the tables of one state machine.
 
-    They are valid only during the call of `apply` or `tick` to which they are passed.
+    Valid only during the call of `apply` or `tick` to which it is passed.
     """
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
@@ -48,23 +48,23 @@ class Tables(ReadTables, Protocol):
 
 @runtime_checkable
 class StateMachine(Protocol):
-    """What a node needs from a replicated state machine. Plain class attributes may serve as its properties.
+    """The interface of a replicated state machine. Plain class attributes may serve as its properties.
 
-    The node calls the methods on its tick thread. An implementation has these duties:
+    The node calls the methods on its tick thread. An implementation must follow these rules:
 
-    1. `apply` is **deterministic**. Every node calls it with the same sequence of commands, and must get the same
-       tables and results. So it depends only on its tables, the command and the cluster time. It uses no clock, random
-       number, input or output, environment, attribute that changes, or order of a set.
-    2. `apply` changes its tables and nothing else. For effects on files, links or mail, write a reconciler that
-       compares the tables with reality afterwards.
-    3. `apply` rejects a command by raising `Rejected`. Its writes are then undone, and the caller gets the error. Any
-       other exception also undoes the writes and fails only that command, on every node alike. Only `MemoryError` and
-       a `StorageRefusal` from the tables stop the node, so `apply` must neither catch nor raise these. If the tables
-       have raised one, the node stops even if it is caught.
-    4. Each call does a bounded amount of work. That is why a scan takes a `limit`. A call that would wait
-       for a node or a worker raises `Rejected`.
-    5. A key has at most 511 bytes and a value 80 MiB. A packed result has at most 16 KiB, because every node keeps it.
-       A command that exceeds one of these limits is rejected.
+    1. `apply` is **deterministic**. Every node calls it with the same sequence of commands, and must end up with the
+       same tables and results. It therefore depends only on its tables, the command and the cluster time. It uses no
+       clocks, random numbers, I/O, environment, mutable attributes or set ordering.
+    2. `apply` changes its tables and nothing else. For side effects on files, links or mail, write a reconciler that
+       compares the tables with reality afterward.
+    3. `apply` rejects a command by raising `Rejected`. Its writes are then undone, and the caller receives the error.
+       Any other exception also undoes the writes and fails only that command, identically on every node. Only
+       `MemoryError` and a `StorageRefusal` from the tables stop the node, so `apply` must neither catch nor raise
+       these. If the tables raise one, the node stops even if it is caught.
+    4. Each call does a bounded amount of work, which is why a scan takes a `limit`. A call that would wait for a node
+       or a worker raises `Rejected`.
+    5. A key is at most 511 bytes and a value at most 80 MiB. A packed result is at most 16 KiB, because every node
+       stores it. A command that exceeds one of these limits is rejected.
     """
 
     @property
@@ -73,7 +73,7 @@ class StateMachine(Protocol):
 
     @property
     def schema(self) -> int:
-        """The version of the tables' format. A node with another one is refused; a `Migration` raises it."""
+        """The version of the table format. A node with a different one is refused; a `Migration` increases it."""
 
     @property
     def tables(self) -> Sequence[str]:
@@ -102,20 +102,20 @@ class StateMachine(Protocol):
 
 
 ApplyMany = Callable[[list[Value], int, Tables, int], list[bytes]]
-"""The type of `apply_many(commands, start, tables, time)`, a faster method that a built-in state machine may have.
+"""Type of `apply_many(commands, start, tables, time)`, an optional fast path of built-in state machines.
 
-It applies commands from the position `start` on, and returns their packed results, exactly as `apply` would give them
-one by one. It may stop before a command that it leaves to `apply`, and has then changed nothing for that command. Any
+It applies the commands from position `start` on, and returns their packed results, exactly as `apply` would one by one.
+It may stop before a command that it leaves to `apply`, in which case it has changed nothing for that command. Any
 exception in it stops the node, because its writes cannot be undone.
 """
 
 
 @runtime_checkable
 class Inspectable(Protocol):
-    """An optional part of a state machine, with which `Node.verify` finds damaged rows."""
+    """An optional state machine capability that lets `Node.verify` find damaged rows."""
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
-        """Raise any exception for a row that `apply` and `tick` would never write.
+        """Raise an exception of any type for a row that `apply` and `tick` would never write.
 
         It is called for every row, so it should take about a microsecond. It may be called on any thread, even while
         `apply` runs, so it must depend only on its arguments.

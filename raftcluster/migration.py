@@ -1,8 +1,8 @@
-"""Migrations, which add a program's state machine, replace it by a later schema, or remove it while the cluster runs.
+"""Migrations, which add, upgrade or remove one of an application's state machines while the cluster is running.
 
-A migration is a feature (see `membership.features`). So it takes effect on all nodes after the same log entry: the one
-with which the last member reports it. The feature's name says what has become of the state machine. Later programs,
-which no longer contain the migration, learn it from there:
+A migration is a feature (see `membership.features`), so it takes effect on all nodes after the same log entry: the one
+in which the last member reports it. The feature's name records what became of the state machine, so that later versions
+of the application, which no longer contain the migration, can still tell:
 
     raftcluster.machine.limits.2          `limits` has schema 2.
     raftcluster.machine.limits.removed    `limits` is removed, and its name is not used again.
@@ -22,28 +22,28 @@ from raftcluster.internal.feature_gate import CORE_FEATURES
 from raftcluster.machine import REQUIRED, StateMachine
 
 FEATURE: Final = "raftcluster.migrations"
-"""A program must support this feature in a cluster that has had a migration."""
+"""The feature that a node must support in a cluster that has ever had a migration."""
 PINS_FEATURE: Final = CORE_FEATURES.feature_of["engine rule pin"]
-"""A member reports this feature together with the migration of a replicated class. See `consensus.pins`."""
+"""The feature that a member reports along with the migration of a replicated class. See `consensus.pins`."""
 _NAME: Final = re.compile(r"raftcluster\.machine\.([a-z][a-z0-9_]{0,31})\.([0-9]{1,9}|removed)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Migration:
-    """A change of one state machine in a running cluster. Pass it in `machines=`, in place of that state machine.
+    """A change to one state machine in a running cluster. Pass it in `machines=` in place of that state machine.
 
     `old` runs until all members have been started with this migration. From then on `new` runs, on the rows that `old`
-    has left.
+    left behind.
 
     Raises:
-        Rejected: Neither `old` nor `new` is given, one of them is no instance of a state machine, their names differ,
-            or `new` does not have the greater schema.
+        Rejected: Neither `old` nor `new` is given, one of them is not a state machine instance, their names differ, or
+            the schema of `new` is not greater than that of `old`.
     """
 
     old: StateMachine | None = None
-    """The state machine that runs now. Leave it out to add `new` to the cluster."""
+    """The currently running state machine. Omit it to add `new` to the cluster."""
     new: StateMachine | None = None
-    """The state machine that takes over. Leave it out to remove `old` and delete its rows."""
+    """The state machine that takes over. Omit it to remove `old` and delete its rows."""
 
     def __post_init__(self) -> None:
         old = self.old
@@ -88,7 +88,7 @@ class Migration:
 
 
 def is_migration(feature: str) -> bool:
-    """Return whether this is the name of a migration's feature."""
+    """Return whether `feature` is the name of a migration's feature."""
     return _NAME.fullmatch(feature) is not None
 
 
@@ -100,7 +100,7 @@ def targets(features: Iterable[object]) -> dict[str, int | None]:
 
 
 def schemas_after(schemas: Mapping[str, int], features: Iterable[str]) -> dict[str, int]:
-    """Return the schemas by name of the state machine, as the migrations among `features` change `schemas`."""
+    """Return a copy of `schemas`, which is keyed by state machine name, with the migrations in `features` applied."""
     after = dict(schemas)
     for name, target in targets(features).items():
         if target is None:

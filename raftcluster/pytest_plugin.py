@@ -1,7 +1,6 @@
-"""The pytest plugin, which provides the fixture `raft_cluster`.
+"""The pytest plugin, which provides the `raft_cluster` fixture.
 
-pytest loads this module wherever raftcluster is installed. So it imports the library only for a test that uses the
-fixture.
+pytest loads this module wherever raftcluster is installed, so it imports the library only when a test uses the fixture.
 """
 
 from __future__ import annotations
@@ -16,14 +15,14 @@ if TYPE_CHECKING:
     from raftcluster.testing import Cluster
 
 _CLUSTERS = "_raftcluster_clusters"
-"""A test's item lists its clusters in this attribute. `pytest.StashKey` would keep a pytest before 7 from starting."""
+"""Attribute of a test item that lists its clusters. `pytest.StashKey` would break pytest versions before 7."""
 
 
 @pytest.fixture
 def raft_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., Cluster]]:
-    """Provide a function that forms a cluster. It takes the arguments of `raftcluster.testing.Cluster`.
+    """Provide a factory for clusters, which accepts the arguments of `raftcluster.testing.Cluster`.
 
-    If the test passes, each of its clusters is checked for replicas that differ. They are closed in any case.
+    If the test passes, each of its clusters is checked for diverged replicas. The clusters are always closed.
     """
     from raftcluster.testing import Cluster
 
@@ -42,9 +41,9 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., Clust
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
-    """Check the clusters of a test that has raised nothing.
+    """Check the clusters of a test that did not raise.
 
-    This is done here and not in the fixture, so that replicas that differ fail the test and not its teardown.
+    This is done here rather than in the fixture, so that diverged replicas fail the test and not its teardown.
     """
     for cluster in getattr(item, _CLUSTERS, ()):
         cluster.check()

@@ -1,6 +1,6 @@
-"""The keys of a node's status and of the cluster's overview, for the terminal, the page and the metrics alike.
+"""Types of a node's status and the cluster overview, shared by the command line, the web page and the metrics.
 
-The values are plain dicts, which travel as they are to workers, members and browsers. Keys are added but never changed,
+The values are plain dicts, which are sent unchanged to workers, members and browsers. Keys are added but never changed,
 so the status of a node that runs an older version may lack some. Times are in seconds unless the key says otherwise.
 """
 
@@ -37,9 +37,10 @@ StepAction = Literal[
 
 
 class MemberRow(TypedDict):
-    """A member as one node sees it.
+    """A member as seen by one node.
 
-    `trails_by` is the number of log entries that it lacks. Only the leader knows that and the `clock_skew` of others.
+    `trails_by` is the number of log entries that the member lacks. Only the leader knows it, and the `clock_skew` of
+    other members.
     """
 
     id: str
@@ -65,37 +66,37 @@ class AlarmRow(TypedDict):
 
 
 class ConditionRow(TypedDict):
-    """Something that the operator has to find out or decide before taking an alternative."""
+    """Something that the operator must find out or decide before choosing an alternative."""
 
     code: ConditionCode
     host: str
-    """The condition is about this host. It is empty if the condition is about none."""
+    """The host that the condition is about, or empty if there is none."""
     text: str
     members: NotRequired[list[str]]
-    """The condition is about hosts other than these members. Only `later-host` and `no-later-host` have this key."""
+    """Members that the condition excludes: it is about other hosts. Only for `later-host` and `no-later-host`."""
 
 
 class CommandRow(TypedDict):
-    """One thing to do on one host."""
+    """One action to take on one host."""
 
     host: str
     action: StepAction
     text: str
-    """This says in words what to do. Beside a `command`, it is a remark, or empty."""
+    """What to do, in words. If there is a `command`, a remark on it, or empty."""
     command: str
-    """This is the shell line that does it. It is empty if the work has to be done by hand."""
+    """The shell command that performs the action. Empty if it must be done by hand."""
 
 
 class LossRow(TypedDict):
-    """The data that an alternative gives up for good."""
+    """The data that an alternative permanently discards."""
 
     hosts: list[str]
-    """What is lost lies only on these hosts."""
+    """The hosts that have the only copies of the data that is lost."""
     text: str
 
 
 class AlternativeRow(TypedDict):
-    """Commands that are right if all `conditions` hold."""
+    """A course of action: the commands to run if all `conditions` hold."""
 
     conditions: list[ConditionRow]
     commands: list[CommandRow]
@@ -106,94 +107,94 @@ class NextStep(TypedDict):
     """What an operator should do next."""
 
     code: NotRequired[str]
-    """This names the kind of cause. A node of release 0.4 gives neither this nor the `alternatives`."""
+    """The kind of cause. A release 0.4 node provides neither this key nor `alternatives`."""
     cause: str
-    """This says what is wrong."""
+    """A description of what is wrong."""
     alternatives: NotRequired[list[AlternativeRow]]
-    """The operator takes the first one whose conditions hold. Those that lose nothing come first."""
+    """Possible courses of action, lossless ones first. The operator picks the first whose conditions hold."""
     host: str
-    """This is the name of the member on whose host to type the `command`."""
+    """Name of the member on whose host to run `command`."""
     command: str
-    """This is the likeliest alternative as one shell line for the systemd service. It may be empty."""
+    """The most likely alternative as one shell line, assuming the systemd service. May be empty."""
     if_gone: "NextStep | None"
-    """This is the step to take instead of the `command` if that host or its data is lost for good."""
+    """The step to take instead of `command` if `host` or its data is permanently lost."""
 
 
 class CopyRow(TypedDict):
-    """A copy of the tables that a node sends to a member, or gets from one."""
+    """A copy of the tables that a node is sending to a member, or receiving from one."""
 
     member: str
-    """This is the name of the member at the other end."""
+    """Name of the member at the other end."""
     step: CopyStep
-    """This is `sending` at the one end. At the other it is `receiving`, and then `installing`."""
+    """`sending` on the sender. `receiving` and then `installing` on the receiver."""
     bytes: int
-    """The step has handled this many bytes."""
+    """Bytes processed so far in this step."""
     total_bytes: int | None
-    """The copy has about this many bytes, or None if that is not known."""
+    """Approximate size of the copy in bytes, or None if unknown."""
     seconds_left: float | None
-    """The step needs this much more time at its speed so far, or None if that is not known."""
+    """Estimated time left in this step at its speed so far, or None if unknown."""
 
 
 class ReplicaStatus(TypedDict):
-    """The node's identity, and its part in the consensus."""
+    """The node's identity and its consensus state."""
 
     id: str
-    """This is the node's id, which never changes."""
+    """The node's id, which never changes."""
     name: str
-    """This is the node's name."""
+    """The node's name."""
     cluster_id: str
-    """This is the id of the node's cluster."""
+    """The id of the node's cluster."""
     lab: bool
-    """This is true if the cluster was created with `--lab`, an option that is no longer needed."""
+    """True if the cluster was created with `--lab`, an option that is no longer needed."""
     role: Role
-    """This is `leader`, `voter`, `learner` for a member that does not vote yet, or `observer` if it never does."""
+    """`leader`, `voter`, `learner` (does not vote yet) or `observer` (never votes)."""
     leader: str | None
-    """This is the id of the leader that the node knows, or None."""
+    """The id of the leader known to this node, or None."""
     term: int
-    """This is the node's Raft term, which grows with each election."""
+    """The node's Raft term, which increases with each election."""
     voters: list[str]
-    """These are the ids of the members that vote."""
+    """The ids of the voting members."""
     last_index: int
-    """This is the index of the last entry in the node's log."""
+    """Index of the last entry in the node's log."""
     commit_index: int
-    """The node knows that the log is committed up to this index."""
+    """Highest log index that the node knows to be committed."""
     applied_index: int
-    """The node has applied the log to its tables up to this index."""
+    """Highest log index that the node has applied to its tables."""
     durable_index: int
-    """The log is safely on the node's disk up to this index."""
+    """Highest log index that is durable on the node's disk."""
     checkpoint_index: int
-    """The tables on the node's disk have all changes up to this index."""
+    """Log index up to which the node's on-disk tables contain all changes."""
     log_entries: int
-    """The node keeps this many log entries in memory."""
+    """Number of log entries that the node keeps in memory."""
     log_bytes: int
-    """Those log entries have this many bytes."""
+    """Total size of the log entries in memory, in bytes."""
     overlay_keys: int
-    """This many changed rows are in memory, and wait for the next checkpoint."""
+    """Number of changed rows in memory that are waiting for the next checkpoint."""
     cluster_time_ms: int
-    """This is the cluster time, in milliseconds since 1970."""
+    """The cluster time, in milliseconds since 1970."""
     clock_skews: dict[str, float]
-    """Maps the id of each member to the seconds by which its wall clock is off. Only the leader knows them."""
+    """Offset of each member's wall clock in seconds, by member id. Known only to the leader."""
     storage: str
-    """This is the health of the node's storage: `ok`, `full` or `failed`."""
+    """Health of the node's storage: `ok`, `full` or `failed`."""
     failure: str | None
-    """This says why the node has stopped for good, or is None."""
+    """The reason why the node has stopped permanently, or None."""
 
 
 class AlarmStatus(TypedDict):
-    """The alarms, and the figures that lead to some of them."""
+    """The alarms, and the measurements behind some of them."""
 
     alarms: dict[str, str]
-    """Maps the code of each alarm that this node has found to its text."""
+    """The text of each alarm that this node has detected, by code."""
     cluster_alarms: NotRequired[list[AlarmRow]]
-    """These are the alarms of all members."""
+    """The alarms of all members."""
     alarms_age: NotRequired[float]
-    """The node last looked for alarms this many seconds ago."""
+    """Seconds since the node last checked for alarms."""
     state_age: NotRequired[float | None]
-    """The node was last known to be up to date this many seconds ago. It is None if it was not since its start."""
+    """Seconds since the node was last known to be up to date, or None if it has not been since it started."""
     disk_free_bytes: int | None
-    """This is the free space for the data directory, or None if it could not be read."""
+    """Free space available to the data directory, or None if it could not be read."""
     certificate_days: NotRequired[float]
-    """The first of the members' certificates expires in this many days."""
+    """Days until the first of the members' certificates expires."""
 
 
 class MailLogStatus(TypedDict):
@@ -210,117 +211,117 @@ class MailLogStatus(TypedDict):
 
 
 class WebStatus(TypedDict):
-    """The page's address, and the SHA-256 of its certificate."""
+    """The web page's URL, and the SHA-256 fingerprint of its certificate."""
 
     url: str
     fingerprint: str
 
 
 class FilesStatus(TypedDict):
-    """The folder of shared files, as it was left at a `revision` of the configuration."""
+    """The state of the shared files folder, as of a `revision` of the configuration."""
 
     folder: str
     revision: int
     problems: dict[str, str]
-    """Maps the name of each file that differs from the cluster's to the reason."""
+    """For each file that differs from the cluster's copy, the reason, by file name."""
     warnings: dict[str, str]
     """Maps the name of each file that Postfix cannot use, or whose changes it would miss, to the reason and remedy."""
     left_over: list[str]
-    """These files are no longer shared."""
+    """Files that are no longer shared."""
 
 
 class QuarantineStatus(TypedDict):
-    """The held mail on this host: where it is taken and released, its bytes with their limit, and its copies."""
+    """This host's quarantine: where mail is received and released, its size and limit, and the state of its copies."""
 
     address: str
     release: str
     size: int
     limit: int
     to_fetch: int | None
-    """The number of messages that this host has yet to fetch; None while it counts them."""
+    """The number of messages that this host has yet to fetch, or None while it is counting them."""
     missing: int
     """The number of messages that neither this host nor a linked member has."""
     damaged: int
-    """The number of messages whose file here was found damaged, and of which no member has given an intact copy."""
+    """The number of messages whose local file is damaged, and for which no member has supplied an intact copy."""
     only_here: int
     """The number of messages of which no other member is known to have a copy; 0 in a cluster of one."""
 
 
 class OptionalStatus(TypedDict, total=False):
-    """The keys that only some nodes have: those of the firewall, of the mail features, and of a `Service`'s sockets.
+    """The keys that only some nodes have: those of the firewall, the mail features, and a `Service`'s sockets.
 
-    `policy` and `workers` have a counter for each thing that has happened. An extension may add keys of its own.
+    `policy` and `workers` have a counter for each kind of occurrence so far. An extension may add its own keys.
     """
 
     firewall: dict[str, Value]
-    """This is the state of the node's firewall, if it has one."""
+    """State of the node's firewall, if it has one."""
     maillog: MailLogStatus
-    """This is the state of the mail log, in a cluster with mail."""
+    """State of the mail log, in a cluster with mail."""
     files: FilesStatus
-    """This is the state of the folder of shared files, if the node keeps one."""
+    """State of the shared files folder, if the node keeps one."""
     quarantine: QuarantineStatus
-    """This is the state of the held mail, if the node keeps any."""
+    """State of the held mail, if the node keeps any."""
     unready: str
-    """This says why a part of the node, such as the quarantine, makes `/ready` fail. It is absent if none does."""
+    """Why a part of the node, such as the quarantine, makes `/ready` fail. Absent if no part does."""
     forming: str
-    """This says what the forming of the cluster waits for, or is empty when it is done. It needs a roster."""
+    """What cluster formation is waiting for, or empty once it is complete. Present only with a roster."""
     policy: dict[str, Value]
-    """These are the counters of the policy server, if the service runs one."""
+    """Counters of the policy server, if the service runs one."""
     postfix_line: str | None
-    """This is the line for Postfix's configuration that makes it ask the policy server."""
+    """The Postfix configuration line that makes Postfix query the policy server."""
     workers: dict[str, Value]
-    """These are the counters of the socket for workers, if the service has one."""
+    """Counters of the worker socket, if the service has one."""
     web: WebStatus
-    """This has the address of the web page and the fingerprint of its certificate, if the service has a page."""
+    """URL and certificate fingerprint of the web page, if the service has one."""
     starting: bool
-    """This is true while the service is still starting."""
+    """True while the service is still starting."""
 
 
 class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
-    """A node's view of itself and of the cluster, as `Node.status` returns it.
+    """A node's view of itself and of the cluster, as returned by `Node.status`.
 
     It is a plain dict. The keys from `firewall` to `starting` are present only on nodes that have the part in question,
     and an extension may add keys of its own.
     """
 
     config_revision: int
-    """This is the revision of the newest change of the configuration that the node has applied."""
+    """Revision of the newest configuration change that the node has applied."""
     config_applied: list[Value]
-    """This tells how far each member that uses `config.apply` has got, as `config.reports` does."""
+    """Progress of each member that uses `config.apply`, as returned by `config.reports`."""
     warnings: list[str]
-    """These messages tell the operator of things that are no alarm, such as a restart that is due."""
+    """Messages for the operator that are not alarms, such as a pending restart."""
     cluster: str
-    """This is the cluster's name."""
+    """The cluster's name."""
     schemas: dict[str, int]
     """Maps the name of each state machine that the node runs to its schema."""
     mail: bool
-    """This is false if the cluster was created without mail."""
+    """False if the cluster was created without mail."""
     two_hosts: str
-    """In a cluster of two voters, this says what one can do when the other has failed. Otherwise it is empty."""
+    """In a cluster of two voters, advice on what can be done if one of them fails. Otherwise empty."""
     arbiters: list[str]
-    """These are the names of the arbiters among this node and its linked peers."""
+    """Names of the arbiters among this node and its linked peers."""
     preferred: NotRequired[list[str]]
-    """These are the names of the members that are preferred as the leader."""
+    """Names of the members that are preferred as leader."""
     members: list[MemberRow]
-    """This has a row for each member, as this node sees it."""
+    """One row per member, as seen by this node."""
     copies: NotRequired[list[CopyRow]]
-    """These copies of the tables are on their way from this node, or to it."""
+    """Copies of the tables that are in transit from or to this node."""
     next_step: NotRequired[NextStep | None]
-    """This is None if all is OK. Otherwise it has the `cause`, and the `command` to type on the `host`.
+    """None if all is well. Otherwise the `cause` of the problem, and the `command` to run on `host`.
 
-    Its key `if_gone` has the step to take instead if that host is lost for good, or None.
+    Its `if_gone` key holds the step to take instead if that host is permanently lost, or None.
     """
 
 
 class Rates(TypedDict):
-    """The counts of each of the last complete seconds, oldest first."""
+    """Per-second counts for the most recent complete seconds, oldest first."""
 
     checks: list[int]
     deferrals: list[int]
 
 
 class Deferral(TypedDict):
-    """An attempt, `age` seconds ago. All attempts of a mail have the same `envelope`."""
+    """A deferred delivery attempt, made `age` seconds ago. All attempts of a message have the same `envelope`."""
 
     envelope: int
     age: float
@@ -333,44 +334,44 @@ class Deferral(TypedDict):
 
 
 class WaitingRow(Deferral):
-    """The last attempt of a mail that has not passed since."""
+    """The latest attempt of a message that has not passed yet."""
 
     node: str
 
 
 class OverviewRow(MemberRow):
-    """A member, with its own answer if it is up."""
+    """A member in the overview, with its own status if it is up."""
 
     state: Presence
-    """This is `up` if the member has answered, and `silent` if it was asked and has not.
+    """`up` if the member responded, or `silent` if it was asked and did not.
 
-    It is `older` if the member's version cannot be asked, and `unlinked` if there is no link to it.
+    `older` if the member's version does not support the request, or `unlinked` if there is no link to it.
     """
     status: NodeStatus | None
     rates: NotRequired[Rates | None]
 
 
 class ClusterOverview(TypedDict):
-    """The status of all members, as `Node.overview` returns it. It is a plain dict."""
+    """The status of all members, as returned by `Node.overview`. It is a plain dict."""
 
     time: float
-    """The overview was made at this time, in seconds since 1970."""
+    """When the overview was collected, in seconds since 1970."""
     cluster: str
-    """This is the cluster's name."""
+    """The cluster's name."""
     node: str
-    """This is the id of the node that has asked the others."""
+    """The id of the node that queried the other members."""
     members: list[OverviewRow]
-    """This has a row for each member, with its own status if it has answered."""
+    """One row per member, with its own status if it responded."""
     held_messages: NotRequired[int]
     """The number of messages in the quarantine, including those that were released and have not expired."""
     waiting: NotRequired[list[WaitingRow] | None]
-    """These senders wait for their retry. It is None under the setting `privacy`, and absent without mail."""
+    """Deferred senders that have yet to retry. None with the `privacy` setting, and absent without mail."""
     waiting_seconds: NotRequired[float]
-    """`waiting` is complete for the attempts of this many past seconds."""
+    """Number of past seconds for which `waiting` covers all attempts."""
     alarms: NotRequired[list[AlarmRow]]
-    """These are the alarms of all members. Only the web server adds this key."""
+    """The alarms of all members. Only the web server adds this key."""
 
 
 def has_leader(status: NodeStatus) -> bool:
-    """Return True if the node with this status leads or is linked to the leader."""
+    """Return True if the node with this status is the leader or is linked to the leader."""
     return any(row["id"] == status["leader"] and row["linked"] for row in status["members"])
