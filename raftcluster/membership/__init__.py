@@ -1,15 +1,15 @@
-"""Members of the cluster: joining, promotion, removal, certificate generations, and the end of a cluster.
+"""Cluster membership: joining, promotion, removal, certificate generations, and destruction of a cluster.
 
-Begin with `machine`, whose text has the rules of the replicated state, then read `decisions`, which compares that state
-with a node's own, and `reconciler`, which performs the resulting actions. Each change has its place:
-`joining/`, `promotion`, `roles`, `removal`, `address_change`, `generations`, `destruction`. `api` and `certs` are for
-operators and embedding programs.
+Start with `machine`, which documents the rules of the replicated state. Then read `decisions`, which compares that
+state with a node's own, and `reconciler`, which performs the resulting actions. Each kind of change has its own module:
+`joining/`, `promotion`, `roles`, `removal`, `address_change`, `generations`, `destruction`. `api` and `certs` are the
+interface for operators and applications.
 
-Rules that bind:
+Rules:
 
-* `machine` and all modules that it imports are deterministic and do no IO or cryptography.
+* `machine` and all modules that it imports are deterministic and do no I/O or cryptography.
 * All actions are idempotent, and a node reports only what is durable on its disk.
-* Private keys never leave their node. What is replicated is public.
+* Private keys never leave their node. Only public material is replicated.
 
-DESIGN.md has the invariants and the reasons for them.
+DESIGN.md lists the invariants and the reasons for them.
 """

@@ -1,4 +1,4 @@
-"""Defines the input and output of `decisions`: the state of a node, and the actions that its reconciler performs."""
+"""Input and output types of `decisions`: a node's local state, and the actions that its reconciler performs."""
 
 from __future__ import annotations
 
@@ -11,52 +11,52 @@ from raftcluster.membership.records import Destruction
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """Holds the state of this node: its disk, its links and its part of the Raft engine."""
+    """The local state of this node: its disk, its links and its Raft engine."""
 
     node_id: str
     leader: bool
     revision: int
-    """This is the revision of the newest view that this node has acted upon, also before a restart."""
+    """Revision of the newest view that this node has acted on. Survives restarts."""
     requests: Mapping[int, bytes]
-    """This maps a generation to this node's request, whose key waits on the disk for the certificate."""
+    """This node's certificate requests by generation. Their keys are on disk, awaiting the certificates."""
     stored: Collection[int]
-    """Of these generations, the key and the certificate are on the disk."""
+    """Generations whose key and certificate are both on disk."""
     on_disk: Collection[int]
-    """Of these generations, some file is on the disk."""
+    """Generations that have any file on disk."""
     presented: int
-    """This node presents its certificate of this generation on new links."""
+    """The generation whose certificate this node presents on new links."""
     trusted: Collection[int]
     links: Mapping[str, int]
-    """This maps each linked peer to the generation that this node presents on that link."""
+    """For each linked peer, the generation that this node presents on that link."""
     rooted: Collection[int] = ()
-    """Of these generations, the root is on the disk."""
+    """Generations whose root certificate is on disk."""
     isolated_s: float = 0.0
-    """For so many seconds this node has had no leader, or no links to a majority.
+    """Seconds for which this node has had no leader, or no links to a majority.
 
-    A few links are not enough, because those peers may have missed the same generations.
+    A few links are not enough, because those peers may have missed the same generations as this node.
     """
     expired: bool = False
     """True if the presented certificate has expired."""
     postdated: bool = False
     """True if the presented certificate is not valid yet."""
     clock_ahead: bool = False
-    """True if this node leads, and certificates with the date of its clock might not be valid yet for a quorum."""
+    """True if this node is the leader and certificates dated by its clock might not be valid yet for a quorum."""
     product: str = ""
-    """This is the running program, as "name/version"."""
+    """The running application, as "name/version"."""
     features: Collection[str] = ()
-    """The program supports these features, which are sorted."""
+    """The features that the application supports, sorted."""
     default_features: Collection[str] = ()
-    """It reports these features without a request."""
+    """The features that this node reports without being asked."""
     founder: bool = False
     """True if this node has the cluster's genesis on its disk."""
     voters: Collection[str] = ()
-    """These are the engine's voters. This field and the next two are set only on the leader."""
+    """The Raft engine's voters. This field and the next two are set only on the leader."""
     changing: bool = False
-    """True if a change of the voters is not committed yet: another leader may not have it."""
+    """True while a change of voters is uncommitted, so that the next leader might not have it."""
     caught_up: Collection[str] = ()
-    """These learners have all but the newest entries."""
+    """Learners that have all but the newest log entries."""
     spare: bytes = b""
-    """This is the certificate request for this node's spare key, if it has one that no certificate has used yet."""
+    """Certificate request for this node's spare key, if it has a spare key that no certificate uses yet."""
     signed: bool = False
     """True if this node's signature of the tombstone is committed."""
     endorsed: bool = False
@@ -64,24 +64,24 @@ class NodeState:
     recorded: bool = False
     """True if the tombstone is in this node's archive."""
     destroying_s: float = 0.0
-    """So many seconds ago this node has learnt that the cluster is being destroyed."""
+    """Seconds since this node learned that the cluster is being destroyed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """Is something that the node has to do now. Every action may be repeated."""
+    """Something that the node must do now. All actions are idempotent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Propose(Action):
-    """Propose a command of the state machine `cluster`."""
+    """Propose a command to the `cluster` state machine."""
 
     command: Value
 
 
 @dataclass(frozen=True, slots=True)
 class Alarm(Action):
-    """Show the operator a problem that the node cannot solve."""
+    """Alert the operator to a problem that the node cannot solve."""
 
     code: str
     text: str
@@ -91,7 +91,7 @@ class Alarm(Action):
 
 
 class ProposeGenesis(Action):
-    """Propose the genesis on this node's disk."""
+    """Propose the `genesis` command that is stored on this node's disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ class RequestStanding(Action):
 
 @dataclass(frozen=True, slots=True)
 class Mint(Action):
-    """Have root and certificates made, and propose them."""
+    """Mint a generation's root and member certificates, and propose them."""
 
     number: int
     requests: Mapping[str, bytes]
@@ -124,7 +124,7 @@ class StoreGeneration(Action):
 
 @dataclass(frozen=True, slots=True)
 class UseGenerations(Action):
-    """Present the certificate of one generation and trust the roots of these, also after a restart."""
+    """Present the certificate of generation `present` and trust the roots of `trust`. Persists across restarts."""
 
     present: int
     trust: tuple[int, ...]
@@ -139,32 +139,32 @@ class TrustGeneration(Action):
 
 @dataclass(frozen=True, slots=True)
 class ProposeAmendment(Action):
-    """Propose to bring the chain's voters up to date. `candidate` is a learner that is about to become one."""
+    """Propose an update of the manifest chain's voters. `candidate` is a learner that is about to become a voter."""
 
     candidate: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class EndorseAmendment(Action):
-    """Endorse the pending change of the chain's voters."""
+    """Endorse the pending change to the manifest chain's voters."""
 
     sequence: int
 
 
 @dataclass(frozen=True, slots=True)
 class Relink(Action):
-    """Replace the links to these peers, on which this node presents another generation."""
+    """Reconnect to these peers, because this node presents an outdated generation on its links to them."""
 
     peers: tuple[str, ...]
 
 
 class Renew(Action):
-    """Begin a generation without a joiner; members that are down are excluded."""
+    """Start a new generation without a joiner, excluding members that are down."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteGenerations(Action):
-    """Delete keys and certificates of these generations."""
+    """Delete the keys and certificates of the given generations."""
 
     numbers: tuple[int, ...]
 
@@ -178,24 +178,24 @@ class RequestReadmission(Action):
 
 @dataclass(frozen=True, slots=True)
 class AddVoter(Action):
-    """Make a learner a voter of the engine."""
+    """Promote a learner to voter in the Raft engine."""
 
     node_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveVoter(Action):
-    """Take a node out of the engine's voters."""
+    """Remove a node from the Raft engine's voters."""
 
     node_id: str
 
 
 class TransferLeadership(Action):
-    """Have another voter lead, as this node is being removed."""
+    """Hand leadership to another voter, because this node is being removed."""
 
 
 class StopRemoved(Action):
-    """This node was removed: stop it, and keep it from starting again."""
+    """Stop this node, which has been removed, and prevent it from starting again."""
 
 
 # ---- destruction of the cluster
@@ -207,7 +207,7 @@ class SignTombstone(Action):
 
 @dataclass(frozen=True, slots=True)
 class RecordDestruction(Action):
-    """Write event and tombstone durably, outside the data directory."""
+    """Durably write the destruction event and the tombstone outside the data directory."""
 
     destruction: Destruction
 

@@ -1,9 +1,10 @@
-"""Changes of a node's address: a node that was started at another address announces it to the cluster.
+"""Address changes: a node that was started at a new address announces it to the cluster.
 
-Members may not be able to link with it, as they dial the old address and may take no link from it. So the node also
-opens mutually authenticated streams to its peers, and the one that answers proposes the new address for it.
+The other members may be unable to link with the node, because they dial its old address and may not accept a link from
+it. The node therefore also opens mutually authenticated streams to its peers, and the peer that answers proposes the
+new address on its behalf.
 
-    node.json, "announce": true     until the cluster knows the address in "advertise"
+node.json has `"announce": true` until the cluster has recorded the address in `"advertise"`.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from raftcluster.transport.stream import Stream
 log = logging.getLogger("raftcluster.cluster")
 
 RETRY_INTERVAL: Final = 1.0
-"""The address is announced again at this interval, until the tables have it."""
+"""Seconds between announcements, until the tables have the new address."""
 ANSWER_TIMEOUT: Final = 5.0
-"""A peer has this long to answer an announcement."""
+"""Timeout in seconds for a peer's answer to an announcement."""
 PROPOSE_TIMEOUT: Final = 2.0
-"""A node waits this long for the commit of a new address."""
+"""Timeout in seconds for committing a new address."""
 REASON: Final = "it was started at another address"
 
 
@@ -46,20 +47,20 @@ def readdress(
     *,
     check: bool = False,
 ) -> None:
-    """Change the addresses of a stopped node. At its next start it uses them, and tells the cluster.
+    """Change the addresses of a stopped node. On its next start, the node uses them and notifies the cluster.
 
     Args:
-        path: The data directory of the node.
-        listen: The new address to listen at, as `(host, port)` or `"host:port"`. With None it stays as it is.
-        advertise: The new address at which the other members reach the node. With None it stays as it is, unless it was
-            equal to the listening address. In that case it follows `listen`, or only its port if `listen` is a wildcard
-            address.
-        check: If true, a change is stored only if this host can listen at the address now.
+        path: The node's data directory.
+        listen: The new address to listen on, as `(host, port)` or `"host:port"`. None leaves it unchanged.
+        advertise: The new address at which the other members reach the node. None leaves it unchanged, unless it was
+            equal to the listening address. In that case it follows `listen`, or only the port of `listen` if that is a
+            wildcard address.
+        check: If true, store a change only if this host can listen on the address right now.
 
     Raises:
         Rejected: An address is invalid.
-        StorageRefusal: A node uses the directory, or it is not a data directory.
-        AddressInUse, MissingPrivilege: `check` is set, and this host cannot listen at the address.
+        StorageRefusal: The directory is in use by a node, or is not a data directory.
+        AddressInUse, MissingPrivilege: `check` is set, and this host cannot listen on the address.
     """
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
@@ -82,7 +83,7 @@ def readdress(
 
 
 def _default_advertise(old_listen: Address, old_advertise: Address, new_listen: Address) -> Address:
-    """Return the address to advertise if the operator names none. It follows the listening one if both were equal."""
+    """Return the default address to advertise. It follows the listening address if the two were equal before."""
     if old_advertise != old_listen:
         return old_advertise
     host, port = new_listen
@@ -93,9 +94,9 @@ def _default_advertise(old_listen: Address, old_advertise: Address, new_listen: 
 
 
 def listening_for(listen: Address, advertised_host: str) -> Address:
-    """Return `listen`, but with IPv6's wildcard for that of IPv4 if the members can reach the host only by IPv6.
+    """Return `listen`, replacing the IPv4 wildcard with the IPv6 one if `advertised_host` has only IPv6 addresses.
 
-    This may wait for the name servers.
+    May block on a DNS lookup.
     """
     host, port = listen
     if host != "0.0.0.0":
@@ -107,12 +108,12 @@ def listening_for(listen: Address, advertised_host: str) -> Address:
 
 
 def is_wildcard(host: str) -> bool:
-    """Return True for an address that stands for all addresses of a host, and so cannot be advertised."""
+    """Return True if `host` is a wildcard address such as 0.0.0.0, which cannot be advertised."""
     return is_address(host) and ip_address(host).is_unspecified
 
 
 def is_unannounced(node: dict[str, Any], view: ClusterView) -> bool:
-    """Return True if the node with this node.json was started at an address that the cluster has not recorded yet."""
+    """Return True if `node` (the content of node.json) has a new address that the cluster has not recorded yet."""
     me = view.members.get(node["node_id"])
     return bool(node.get("announce")) and me is not None and (me.host, me.port) != _address(node["advertise"])
 
@@ -123,7 +124,7 @@ def _address(stored: list[Any]) -> Address:
 
 
 class AddressAnnouncer(Background):
-    """Announces this node's address until the cluster knows it. It runs a thread only if node.json asks for that."""
+    """Announces this node's new address until the cluster records it. Starts a thread only if node.json says to."""
 
     def __init__(
         self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], Stream]
@@ -146,7 +147,7 @@ class AddressAnnouncer(Background):
         return RETRY_INTERVAL
 
     def _announce(self, peers: list[str], address: list[Any]) -> None:
-        """Propose the address. If that fails, ask one peer after the other to propose it for this node."""
+        """Propose the address. If that fails, ask each peer in turn to propose it on this node's behalf."""
         try:
             _propose(self._host, self._host.id, address, self._host.name, self._host.name)
             return
@@ -167,9 +168,9 @@ class AddressAnnouncer(Background):
 
 
 def serve_announcement(host: Host, stream: Stream, asked: Value, on_moved: Callable[[str, Address], None]) -> None:
-    """Record the address that an authenticated member announces in the message `asked`. Called on a stream thread.
+    """Record the address that an authenticated member announces in the message `asked`. Runs on a stream thread.
 
-    `on_moved` is called before the address is proposed: without a link to that member there may be no quorum.
+    `on_moved` is called before the address is proposed, because there may be no quorum without a link to that member.
     """
     try:
         address = asked.get("address") if isinstance(asked, dict) else None

@@ -1,15 +1,17 @@
-"""Derives the one next step for a cluster in which members are missing. This module does no input or output.
+"""Advice for the operator: the single next step for a cluster with missing members. This module does no I/O.
 
-The status, the alarms and the errors of a node that must not start all take their advice from here. The rules are:
+The status, the alarms, and the errors of a node that must not start all get their advice from here. The rules are:
 
-1. A known obstacle in the network is removed first. While it lasts, nothing else is offered.
+1. A known network blocker is fixed first. While it lasts, nothing else is suggested.
 2. A host whose cluster was recovered elsewhere joins the recovered cluster.
-3. What may only be stopped is started first, because that loses nothing. If it runs, the network is repaired.
-4. A member whose data is lost is removed or rejoins, if the others can decide and endorse that.
-5. Otherwise the cluster is recovered, on the host that is likeliest to have the latest data.
-6. A host with outdated data leaves the advice to a running member, unless it can see all that matters.
+3. A member that may merely be stopped is started first, because that loses nothing. If it is already running, the
+   network is repaired.
+4. A member that has lost its data is removed or rejoins, if the other members can commit and endorse that change.
+5. Otherwise the cluster is recovered on the host that is most likely to have the latest data.
+6. A host with outdated data defers to a running member for advice, unless it can see everything that matters.
 
-Where two versions of the data exist, only the operator can choose. The step then has an alternative for each.
+If two versions of the data exist, only the operator can choose between them. The step then offers an alternative for
+each.
 """
 
 from __future__ import annotations
@@ -25,13 +27,13 @@ from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss
 from raftcluster.membership.manifests import is_endorsed
 
 SOME_MEMBER: Final = "MEMBER"
-"""This stands for a host whose name this host does not know."""
+"""Placeholder for a host whose name is not known here."""
 _MOST_MEMBERS_NAMED: Final = 3
-"""A condition about more members refers to the list in the status, so that the advice fits one screen."""
+"""Maximum number of members named in a condition. Longer lists refer to the status, so the advice fits a screen."""
 
 
 class MemberStanding(Enum):
-    """What a host knows about a member. The value completes a sentence that begins with the member's name."""
+    """A member's state as this host sees it. Each value completes a sentence that starts with the member's name."""
 
     UP = "runs"
     SILENT = "is down or unreachable"
@@ -50,67 +52,67 @@ class MemberStanding(Enum):
 
     @property
     def code(self) -> str:
-        """The code of a step whose cause is this standing, such as `member-silent`."""
+        """The code of a step caused by this standing, such as `member-silent`."""
         return f"member-{self.name.lower()}"
 
 
 _LOST: Final = (MemberStanding.GONE, MemberStanding.DAMAGED, MemberStanding.UNACCEPTED, MemberStanding.EMPTY)
-"""These members never take part again with the data that they had."""
+"""Standings of members that can never participate again with the data they had."""
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The members of a cluster as the host `me` knows them. All members are given by their names."""
+    """The state of a cluster's members as seen from the host `me`. Members are identified by name."""
 
     me: str
     standings: Mapping[str, MemberStanding]
-    """This has every member, and `me` in any case."""
+    """The standing of every member. Always includes `me`."""
     voters: Collection[str]
     endorsers: Collection[str]
-    """A majority of these members must endorse the next certificates, as after a removal."""
+    """The members of which a majority must endorse the next certificates, for example after a removal."""
     observers: Collection[str] = ()
     away: Collection[str] = ()
-    """This has the one of two voters that has given up its vote for a stop, if there is one."""
+    """In a cluster of two voters, the one that gave up its vote for a planned stop, if any."""
     asleep: Collection[str] = ()
-    """These members have missed a generation of certificates."""
+    """Members that missed a certificate generation."""
     behind: Collection[str] = ()
-    """These members are known to lack entries that another running member has committed."""
+    """Members known to lack entries that another running member has committed."""
     leaderless: Collection[str] = ()
-    """These members run, but have no leader according to their status. Only a stopped host asks them for that."""
+    """Running members whose status shows no leader. Only a stopped host queries this."""
     unreadable: Collection[str] = ()
-    """The tables or the log of these members cannot be opened, so not even `recover` can use them."""
+    """Members whose tables or log cannot be opened, so that not even `recover` can use them."""
     addresses: Mapping[str, str] = field(default_factory=dict)
-    """Maps each member to its host and port."""
+    """The host and port of each member."""
     refusals: Mapping[str, str] = field(default_factory=dict)
-    """Maps each member that is `OUTSIDE` to the reason, if that is known."""
+    """For each member that is `OUTSIDE`, the reason why its link is refused, if known."""
     is_superseded: bool = False
-    """This is True if a member is known to have been recovered as a new cluster, even if it is silent by now."""
+    """True if some member is known to have been recovered as a new cluster, even if it has since gone silent."""
     has_mail: bool = True
     launcher: Launcher = field(default_factory=Launcher)
     outsiders: Collection[Outsider] = ()
     obstacle: Step | None = None
-    """This step removes what is known to keep this host and the others apart, such as a firewall."""
+    """The step that removes a known blocker between this host and the others, such as a firewall."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
-        """Return the members with one of these standings. Those that are likelier to have all data come first."""
+        """Return the members with any of the given standings, those most likely to have all data first."""
         names = [name for name, standing in self.standings.items() if standing in standings]
         return sorted(names, key=lambda name: (self._doubts(name), name))
 
     def _doubts(self, name: str) -> tuple[bool, ...]:
-        """Return the signs that a member lacks data, the surest first."""
+        """Return a sort key made of the signs that a member lacks data, the strongest sign first."""
         return name in self.behind, name not in self.voters, name in self.asleep, name in self.away
 
     def supposing(self, name: str, standing: MemberStanding) -> Situation:
-        """Return the same situation with another standing of one member."""
+        """Return a copy of this situation in which the member `name` has the given standing."""
         return replace(self, standings={**self.standings, name: standing})
 
     def can_change_members(self, *standings: MemberStanding) -> bool:
-        """Return True if the members with these standings can decide a change of the members, and endorse it."""
+        """Return True if the members with the given standings suffice to commit and endorse a membership change."""
         present = self.having(*standings)
         return all(is_endorsed(list(group), present) for group in (self.voters, self.endorsers or self.voters))
 
     def describe(self, name: str) -> str:
-        """Return a sentence that says how this member is."""
+        """Return a sentence that describes the state of the member `name`."""
         standing = self.standings[name]
         if standing is MemberStanding.OUTSIDE and name in self.asleep:
             others = [endorser for endorser in self.endorsers if endorser != name]
@@ -127,13 +129,13 @@ class Outsider(NamedTuple):
     name: str
     address: str
     is_rival: bool
-    """This is True if both clusters go on accepting changes, because neither gives way to the other."""
+    """True if both clusters keep accepting changes because neither yields to the other."""
     is_observer: bool = False
-    """This is True if the roster lists the host as an observer."""
+    """True if the roster lists the host as an observer."""
 
 
 def next_step(situation: Situation) -> Step | None:
-    """Return the step that comes first, or None if all members are up."""
+    """Return the most urgent step, or None if all members are up."""
     in_order = [
         *situation.having(MemberStanding.RECOVERED, MemberStanding.ORIGINAL),
         *situation.having(MemberStanding.REMOVED, MemberStanding.MOVED, MemberStanding.FULL),
@@ -151,7 +153,7 @@ def next_step(situation: Situation) -> Step | None:
 
 
 def step_for(situation: Situation, name: str) -> Step:
-    """Return the first step towards a cluster in which the member `name` is up again, or is no member."""
+    """Return the first step toward a cluster in which `name` is either up again or no longer a member."""
     if situation.obstacle is not None:
         return situation.obstacle
     match situation.standings[name]:
@@ -175,7 +177,7 @@ def step_for(situation: Situation, name: str) -> Step:
 
 
 def step_for_outsider(situation: Situation, outsider: Outsider) -> Step:
-    """Return the first step towards one cluster in place of this one and that of the `outsider`."""
+    """Return the first step toward a single cluster in place of this one and the one that `outsider` runs."""
     me = situation.me
     name = outsider.name
     cause = f"{name} should be a member, but runs another cluster"
@@ -198,12 +200,12 @@ def step_for_outsider(situation: Situation, outsider: Outsider) -> Step:
 
 
 def look_at(host: str) -> HostCommand:
-    """Return the command that sends the operator to another host, which knows more."""
+    """Return the instruction that refers the operator to the status of a better-informed host."""
     return HostCommand(host, "look", "follow raftcluster status there")
 
 
 def restore_backup(host: str, *conditions: Condition) -> Alternative:
-    """Return the last resort, for a cluster of which no member has the data."""
+    """Return the last resort for a cluster in which no member has the data: restoring a backup."""
     restore = HostCommand(
         host, "restore", "move the data directory away, and restore a backup with raftcluster restore"
     )
@@ -219,33 +221,33 @@ def _step(
     detail: str = "",
     if_gone: Step | None = None,
 ) -> Step:
-    """Return a step whose cause is the standing of the member `name`. `detail` continues that sentence."""
+    """Build a step caused by the standing of the member `name`. `detail` is appended to the description."""
     return Step(situation.standings[name].code, situation.describe(name) + detail, host, alternatives, if_gone)
 
 
 def _knows_too_little(situation: Situation) -> bool:
-    """Return True if this host cannot simply be replaced, and a running member knows better what else to do."""
+    """Return True if this host cannot simply be replaced, and a running member is better placed to give advice."""
     if situation.having(MemberStanding.RECOVERED):
         return False
     running = situation.having(MemberStanding.UP)
     if situation.can_change_members(MemberStanding.UP):
-        # If they have no leader all the same, the voters are probably others than this host's records say.
+        # If these members still have no leader, this host's list of voters is probably out of date.
         return set(running) <= set(situation.leaderless)
     match situation.standings[situation.me]:
-        case MemberStanding.UNACCEPTED:  # Members may have come and gone since this host's certificates were made.
+        case MemberStanding.UNACCEPTED:  # Members may have come and gone since this host's certificates were issued.
             return bool(running)
-        case MemberStanding.DAMAGED:  # A third member may be damaged as well, or have later data than the second.
+        case MemberStanding.DAMAGED:  # A third member may be damaged too, or have newer data than the second.
             return bool(running) and len(running) + len(_silent_non_observers(situation)) > 1
         case _:
             return False
 
 
 def _defer(situation: Situation) -> Step:
-    """Return the step that sends the operator of this host to a running member."""
+    """Return the step that refers this host's operator to a running member."""
     me = situation.me
     member = situation.having(MemberStanding.UP)[0]
     alternatives = [Alternative([look_at(member)])]
-    # The others must endorse a replacement. Who they are is uncertain only if this host has missed their certificates.
+    # The other members must endorse a replacement. This host knows who they are, unless it missed their certificates.
     has_missed_certificates = situation.standings[me] is MemberStanding.UNACCEPTED
     if has_missed_certificates or situation.can_change_members(MemberStanding.UP, MemberStanding.SILENT):
         rejoin = _rejoin_with_token(situation, me, member, is_member=True)
@@ -255,7 +257,7 @@ def _defer(situation: Situation) -> Step:
 
 
 def _stop_retired(situation: Situation, name: str) -> Step:
-    """Return the step for a host that runs, although its operator has given it up, as by a removal that was lost."""
+    """Return the step that stops a decommissioned host whose node still runs, e.g. because its removal was lost."""
     cause = f"{name} is out of service, but its node still runs and counts as a member"
     return simple_step("member-retired", cause, situation.launcher.stop(name))
 
@@ -269,13 +271,13 @@ def _if_gone(situation: Situation, name: str) -> Step:
 
 
 def _only_on(situation: Situation, *names: str) -> Loss:
-    """Return the loss of what no other hosts than these have."""
+    """Return a `Loss` that describes the data that exists only on the given hosts."""
     data = "changes and held mail" if situation.has_mail else "changes"
     return Loss(names, f"the {data} that exist only on {some_names(names, 'or')}")
 
 
 def _start(situation: Situation, name: str) -> Step:
-    """Return the step that starts a silent member, or repairs the network if that member runs."""
+    """Return the step that starts a silent member, or repairs the network if that member is already running."""
     me = situation.me
     silent = situation.having(MemberStanding.SILENT)
     is_cut_off = len(silent) > 1 and situation.standings.keys() == {me, *silent}
@@ -297,7 +299,7 @@ def _start(situation: Situation, name: str) -> Step:
         Alternative([start], [Condition("stopped", name)]),
         Alternative([network, look], [Condition("not-stopped", name)]),
     ]
-    # The silent member may have gone on without this host, by a removal, a recovery or a restore, and its firewall
+    # The silent member may have moved on without this host through a removal, recovery or restore, and its firewall
     # would hide that. A host whose own side still has a majority does not follow it.
     if not situation.can_change_members(MemberStanding.UP):
         conditions = [Condition("unlisted", name, me), Condition("complete", name)]
@@ -311,7 +313,7 @@ def _start(situation: Situation, name: str) -> Step:
 
 
 def _stand_in(situation: Situation, name: str) -> Alternative:
-    """Return the alternative by which another silent member, or a host that has joined since, stands for a lost one."""
+    """Return the alternative in which another silent member, or a host that joined later, stands in for `name`."""
     others = set(situation.having(MemberStanding.SILENT)) - {name}
     members = sorted(situation.standings.keys() - others)
     summary = _summary(situation, members, f"{name} and those that {situation.me} reaches")
@@ -321,13 +323,16 @@ def _stand_in(situation: Situation, name: str) -> Alternative:
 
 
 def _summary(situation: Situation, members: Collection[str], words: str) -> str:
-    """Return the `words` if they should stand for many `members`. Only a running node lists these in its status."""
+    """Return `words` as a summary of `members` if there are too many to name, or else "".
+
+    A summary is used only on a running node, because only its status lists the members.
+    """
     is_running = situation.standings[situation.me] is MemberStanding.UP
     return words if is_running and len(members) > _MOST_MEMBERS_NAMED else ""
 
 
 def _wait_for_link(situation: Situation, name: str) -> Step:
-    """Return the step for a member that runs, but has no link."""
+    """Return the step for a member that is running but has no link."""
     alternatives = [Alternative([HostCommand(name, "wait", "wait for the link")])]
     detail = ""
     if name in situation.refusals:
@@ -347,7 +352,7 @@ def _follow_recovery(situation: Situation, name: str) -> Step:
 
 
 def _give_way(situation: Situation, name: str) -> Step:
-    """Return the step for this host when it was recovered or restored, although the original cluster still works."""
+    """Return the step for this host if it was recovered or restored while the original cluster still works."""
     me = situation.me
     later = HostCommand(name, "repair", f"once {me} accepts changes, invite this host there, and let it rejoin")
     alternatives = [
@@ -358,7 +363,7 @@ def _give_way(situation: Situation, name: str) -> Step:
 
 
 def _choose(situation: Situation, name: str) -> Step:
-    """Return the step for a member that runs with other data. It has the commands for either choice."""
+    """Return the step for a member that runs with different data. The step has commands for keeping either side."""
     me = situation.me
     launcher = situation.launcher
     up = situation.having(MemberStanding.UP)
@@ -367,7 +372,7 @@ def _choose(situation: Situation, name: str) -> Step:
         losers = [name]
         commands = _rejoin_with_token(situation, name, keeper, is_member=True)
     else:
-        # All members that run are moved, because one that is left out would be offered the same choice again.
+        # Move all running members, because any that was left out would be offered the same choice again.
         losers = situation.having(MemberStanding.FORKED, MemberStanding.FOREIGN)
         commands = [*map(launcher.stop, losers), *launcher.while_stopped(keeper, "recover")]
         for other in up[1:]:
@@ -380,7 +385,7 @@ def _choose(situation: Situation, name: str) -> Step:
         Alternative([look_at(name)], [keep_other], own_side),
         Alternative(_rejoin_with_token(situation, me, name), [keep_other, Condition("unlisted", name, me)], own_side),
     ]
-    # The other side has never met this stopped host, and so has no step that would replace it.
+    # The other side has never seen this stopped host, so it offers no step that would replace it.
     if situation.standings[me] is MemberStanding.DAMAGED and situation.can_change_members(MemberStanding.FORKED):
         rejoin = _rejoin_with_token(situation, me, name, is_member=True)
         alternatives.append(Alternative(rejoin, [keep_other, Condition("points-back", name, me)], own_side))
@@ -398,9 +403,9 @@ def _go_on_without(situation: Situation, name: str) -> Step:
     hindered = (MemberStanding.FULL, MemberStanding.OUTSIDE, MemberStanding.FORKED)
     if situation.can_change_members(MemberStanding.UP, *hindered):  # `recover` refuses while a majority answers.
         return step_for(situation, situation.having(*hindered)[0])
-    if foreign := situation.having(MemberStanding.FOREIGN):  # That may be the cluster which has taken this one's place.
+    if foreign := situation.having(MemberStanding.FOREIGN):  # That may be the cluster that replaced this one.
         return _choose(situation, foreign[0])
-    # An observer may have later data, or be stopped for its own recovery. One is tried, because there may be dozens.
+    # An observer may have newer data, or be stopped for its own recovery. Try only one, because there may be dozens.
     observers = situation.having(MemberStanding.SILENT)
     is_one_tried = any(gone in situation.observers for gone in situation.having(MemberStanding.GONE))
     if observers and not is_one_tried and set(situation.voters).difference(situation.having(MemberStanding.UP)):
@@ -409,7 +414,7 @@ def _go_on_without(situation: Situation, name: str) -> Step:
 
 
 def _replace(situation: Situation, name: str) -> Step:
-    """Return the step by which the other members, who are enough for that, remove or replace this one."""
+    """Return the step that removes or replaces the member `name`. Enough other members must be up to do so."""
     launcher = situation.launcher
     member = situation.having(MemberStanding.UP)[0]
     standing = situation.standings[name]
@@ -439,21 +444,21 @@ def _replace(situation: Situation, name: str) -> Step:
 
 
 def _recover(situation: Situation) -> Step:
-    """Return the step that makes a new cluster of the best survivor."""
+    """Return the step that recovers the best survivor as a new cluster."""
     me = situation.me
     launcher = situation.launcher
     lost = [name for name in situation.having(*_LOST) if name not in situation.observers]
     cause = " and ".join(map(situation.describe, lost or situation.having(*_LOST)))
     survivors = _survivors(situation)
     if not survivors:
-        # A former member may have been recovered, or may have gone on with the cluster from which this one was.
+        # A former member may have been recovered, or may still run the cluster from which this one was recovered.
         conditions = [Condition("other-host"), Condition("complete", SOME_MEMBER)]
         join = Alternative(_rejoin_with_token(situation, me, SOME_MEMBER), conditions, _only_on(situation, me))
         alternatives = [restore_backup(me, Condition("no-member")), join]
         return Step("data-lost", f"{cause}, and no other member has the data", me, alternatives)
 
     host = survivors[0]
-    # `recover` would count a node that still runs, although it can never take part again.
+    # `recover` would count a node that is still running, even though it can never participate again.
     running = situation.having(MemberStanding.UNACCEPTED)
     running += [name for name in situation.having(MemberStanding.DAMAGED) if name in situation.behind]
     commands = [launcher.stop(name) for name in running if name != host]
@@ -462,7 +467,7 @@ def _recover(situation: Situation) -> Step:
     has_all_data = set(situation.voters) == {host} and situation.standings[host] is not MemberStanding.DAMAGED
     loss = _only_on(situation, *others) if others and not has_all_data else None
     alternatives = [Alternative(commands, (), loss)]
-    # A host may have joined a recovered cluster. And no member can show a sole survivor that it was put back.
+    # A host may have joined a recovered cluster. Also, a sole survivor has no peer to tell it that it was rolled back.
     if situation.is_superseded or (survivors == [me] and others):
         members = sorted(situation.standings)
         summary = _summary(situation, members, f"those that {me} lists")
@@ -481,7 +486,7 @@ def _survivors(situation: Situation) -> list[str]:
         return running
     if len({*situation.voters, *situation.away}) > 1:
         outdated = situation.having(MemberStanding.DAMAGED, MemberStanding.UNACCEPTED)
-    elif situation.observers:  # `recover` refuses on the only voter, unless that is excluded, which takes a peer.
+    elif situation.observers:  # `recover` refuses on a sole voter unless it is excluded, which needs a peer.
         outdated = situation.having(MemberStanding.DAMAGED)
     else:
         outdated = []
@@ -489,7 +494,7 @@ def _survivors(situation: Situation) -> list[str]:
 
 
 def _ask_a_member(situation: Situation) -> Step:
-    """Return the step for this host if it was removed or has moved. Firewalls may hide the members from it then."""
+    """Return the step for this host if it was removed or has moved, in which case firewalls may hide the members."""
     me = situation.me
     launcher = situation.launcher
     members = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE) or situation.having(MemberStanding.SILENT)
@@ -500,7 +505,7 @@ def _ask_a_member(situation: Situation) -> Step:
     if situation.standings[me] is MemberStanding.MOVED:
         move = launcher.run(member, "members", "move", me, situation.addresses[me])
         return _step(situation, me, member, [Alternative([move])])
-    if situation.standings[member] is MemberStanding.SILENT:  # Only the operator knows if that one still exists.
+    if situation.standings[member] is MemberStanding.SILENT:  # Only the operator knows if that member still exists.
         if_gone = _ask_a_member(situation.supposing(member, MemberStanding.GONE))
         return _step(situation, me, member, _join(situation, member), if_gone=if_gone)
 
@@ -524,12 +529,12 @@ def _join(situation: Situation, member: str, *conditions: Condition, loss: Loss 
 
 
 def _rejoin_with_token(situation: Situation, name: str, member: str, *, is_member: bool = False) -> list[HostCommand]:
-    """Return the commands that stop the host `name`, and let it rejoin with a token from `member`."""
+    """Return the commands that stop the host `name` and rejoin it with a token from `member`."""
     return [situation.launcher.stop(name), *_admit(situation, name, member, is_member=is_member)]
 
 
 def _admit(situation: Situation, name: str, member: str, *, is_member: bool) -> list[HostCommand]:
-    """Return the commands that let the stopped host `name` rejoin through `member`, and start it."""
+    """Return the commands that rejoin the stopped host `name` through `member` and then start it."""
     launcher = situation.launcher
     invite = ["members", "replace", name, name] if is_member else ["invite", name]
     if name in situation.observers and not is_member:

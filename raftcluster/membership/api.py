@@ -1,8 +1,8 @@
-"""Members and tokens for operators and embedding programs, on any node.
+"""The API through which operators and applications manage members and tokens, available on any node.
 
-Every change takes an `author` and a `reason`, which go into the audit trail with this node's name.
+Every change accepts an `author` and a `reason`, which are recorded in the audit trail along with this node's name.
 
-Any thread may make these calls. They raise `Unavailable` (also until the genesis of a new cluster is committed),
+The methods may be called from any thread. They raise `Unavailable` (also until a new cluster's genesis is committed),
 `OutcomeUnknown`, and `Rejected` with a stable code.
 """
 
@@ -37,24 +37,27 @@ from raftcluster.transport.ports import Address
 
 MACHINE = "cluster"
 DEFAULT_TOKEN_LIFETIME = 3600.0
-"""A token is valid for this long by default."""
+"""Default lifetime of a token, in seconds."""
 POLL_INTERVAL = 0.05
 FEATURE_TIMEOUT = 1.0
-"""Running members report a requested feature within some tens of milliseconds."""
+"""Seconds to wait for a feature. Running members report a requested feature within tens of milliseconds."""
 MEMBER_CHANGE_TIMEOUT = 15.0
-"""A removal takes a second or two, or as long as a generation that the member has to endorse before."""
+"""Default seconds to wait for a membership change.
+
+A removal takes a second or two, or as long as a generation that the member has to endorse first.
+"""
 list_ = list
-"""This is the built-in type, which the method `Members.list` hides within its class."""
+"""Alias of the built-in `list`, which the method `Members.list` shadows inside its class."""
 
 
 class Members:
-    """Lists and changes the members of the cluster. Programs reach it as `node.members`, on any node and any thread.
+    """Lists and changes the members of the cluster. Available as `node.members`, on any node and from any thread.
 
-    Reads show what this node has applied. Where a method takes `author` and `reason`, they are recorded in the audit
-    trail, together with this node's name. A member can be given by its name or by its node id, and `Rejected` with the
-    code `no-member` is raised if there is none.
+    Reads reflect what this node has applied. Where a method accepts `author` and `reason`, they are recorded in the
+    audit trail along with this node's name. A member can be specified by name or by node id. If there is no such
+    member, `Rejected` is raised with the code `no-member`.
 
-    Each change needs a quorum. It raises `Unavailable` if the cluster cannot take it, and `OutcomeUnknown` if it may
+    Every change needs a quorum. It raises `Unavailable` if the cluster cannot accept it, and `OutcomeUnknown` if it may
     have been applied.
     """
 
@@ -69,10 +72,16 @@ class Members:
         recorded_files: Sequence[CountedFiles] = (),
         on_clock_confirmed: Callable[[str], None] = lambda today: None,
     ) -> None:
-        """`resolve` returns a name's addresses for the firewall rules; None without firewall rules. `on_moved` has this
-        node link with a member at another address before the tables have it. `features` are those that this program
-        supports. `on_renaming` gives a member's new name what is stored under the old one. `recorded_files` are
-        the kinds of files that a removal must not lose. `on_clock_confirmed` carries out `confirm_clock`."""
+        """Connect the API to its node.
+
+        Args:
+            resolve: Returns a name's addresses for the firewall rules. None if there are no firewall rules.
+            on_moved: Makes this node link with a member at a new address before the tables have that address.
+            features: The features that this application supports.
+            on_renaming: Copies what is stored under a member's old name to its new name.
+            recorded_files: The kinds of files that a removal must not lose.
+            on_clock_confirmed: Implements `confirm_clock`.
+        """
         self._host = host
         self._resolve = resolve
         self._quorum = quorum
@@ -93,7 +102,7 @@ class Members:
     afacts = twin(facts)
 
     def list(self, *, removed: bool = False) -> list[Member]:
-        """Return the members, sorted by name. With `removed`, those that were removed are included."""
+        """Return the members, sorted by name. If `removed` is true, include removed members."""
         view = read(self._host)
         rows = view.members.values() if removed else view.live().values()
         return sorted(rows, key=lambda member: (member.name, member.joined_at))
@@ -114,7 +123,7 @@ class Members:
     aget = twin(get)
 
     def features(self) -> list_[Feature]:
-        """Return the features that are enabled or that a member supports, by name (see `membership.features`)."""
+        """Return the features that are enabled or that some member supports, by name (see `membership.features`)."""
         return listed(read(self._host))
 
     afeatures = twin(features)
@@ -124,12 +133,12 @@ class Members:
 
         Args:
             name: The name of the feature.
-            deadline: The longest time in seconds to wait for the members.
+            deadline: How long to wait for the members, in seconds.
 
         Raises:
-            Rejected: This node does not support the feature, or another member has not reported it in time (code
-                `feature-missing`). In the second case the request stays, and the feature is enabled as soon as the last
-                member reports it.
+            Rejected: This node does not support the feature, or another member did not report it in time (code
+                `feature-missing`). In the second case the request remains in effect, and the feature is enabled as soon
+                as the last member reports it.
         """
         if name not in self._features:
             raise rejected("feature-missing", f"this version does not support the feature {name}", subject=name)
@@ -159,10 +168,10 @@ class Members:
 
     @draws_one_id
     def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> Member:
-        """Give the member `old` the name `new`, and return the renamed member. It may be down.
+        """Rename the member `old` to `new`, and return the renamed member. The member may be down.
 
-        Its id, address and data stay, and its overrides of the configuration are copied to the new name. The node
-        itself goes by the new name from its first start after it has learnt of the change.
+        It keeps its id, address and data, and its configuration overrides are copied to the new name. The node itself
+        uses the new name from its first start after it learns of the change.
 
         Raises:
             Rejected: Another member has the name (code `name-taken`), the name is invalid (`bad-name`), or a member
@@ -185,14 +194,14 @@ class Members:
 
     @draws_one_id
     def rename_product(self, product: str, *, reason: str = "", author: str = "") -> None:
-        """Give the cluster's product another name, in the form `"name"` or `"name/version"`.
+        """Rename the cluster's product. `product` has the form `"name"` or `"name/version"`.
 
-        Afterwards, restart the nodes one by one with that `product`. Until the last has been restarted, both names are
-        valid (see `membership.product`). Calling again is safe.
+        Afterward, restart the nodes one by one with the new `product`. Both names are valid until the last node has
+        been restarted (see `membership.product`). The call is idempotent.
 
         Raises:
-            Rejected: A member runs a version without this method (code `feature-missing`), or members still run under
-                the name from before an earlier renaming (`renaming`).
+            Rejected: A member runs a version without this method (code `feature-missing`), or some members still run
+                under the name from before an earlier rename (`renaming`).
         """
         if product_name(self.facts().product) != product_name(product):
             self.enable_feature(RENAME_PRODUCT)
@@ -202,39 +211,39 @@ class Members:
 
     @draws_one_id
     def confirm_clock(self, today: str) -> None:
-        """Confirm that the leader's clock is right, so that cluster time that is days behind jumps to it.
+        """Confirm that the leader's clock is correct, so that a cluster time that lags by days jumps forward to it.
 
-        Call this on the leader. Whatever has expired by that clock is deleted, and leases end before their holders
-        expect it. Nothing happens if cluster time is less than twelve hours behind the clock.
+        Call this on the leader. Everything that has expired according to that clock is deleted, and leases end earlier
+        than their holders expect. Does nothing if cluster time is less than twelve hours behind the clock.
 
         Args:
-            today: Today's date as YYYY-MM-DD. Take it from another source than this host's clock.
+            today: Today's date as YYYY-MM-DD. Get it from a source other than this host's clock.
 
         Raises:
-            Rejected: The clock shows another date, this node is not the leader, or cluster time is days ahead.
+            Rejected: The clock shows a different date, this node is not the leader, or cluster time is days ahead.
         """
         self._on_clock_confirmed(today)
-        self._host.propose(MACHINE, ["mark"])  # The new time is durable once an entry has it.
+        self._host.propose(MACHINE, ["mark"])  # The new time is durable once a log entry carries it.
 
     aconfirm_clock = twin(confirm_clock)
 
     @draws_one_id
     def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> list_[str]:
-        """Name the members that should lead, in place of those that were named before.
+        """Set the preferred leaders, replacing any earlier preference.
 
-        This does not wait for the leadership to move. It goes to a preferred voter that has been healthy and caught up
-        for ten seconds. A member that does not vote, or is an arbiter, does not get it. The call also ends the time for
-        which an earlier `Node.transfer` holds, and for which a member that has lost the leadership is passed over.
+        Does not wait for leadership to move. Leadership goes to a preferred voter that has been healthy and caught up
+        for ten seconds, never to a non-voting member or an arbiter. The call also ends the period for which an earlier
+        `Node.transfer` stays in effect, and the period for which a member that lost leadership is passed over.
 
         Args:
-            names: The preferred members, in any order. With an empty list, none is preferred.
+            names: The preferred members, in any order. An empty list clears the preference.
 
         Returns:
             The sorted names of the preferred members.
 
         Raises:
-            Rejected: A name is no member's (code `no-member`) or an observer's (`observer`), or a member is down or
-                of an older version when hosts are first preferred (`feature-missing`).
+            Rejected: A name does not belong to a member (code `no-member`) or belongs to an observer (`observer`), or a
+                member is down or runs an older version when a preference is first set (`feature-missing`).
         """
         chosen = [self.get(name) for name in to_names(names)]
         for member in chosen:
@@ -247,14 +256,14 @@ class Members:
                 )
         node_ids = [member.node_id for member in chosen]
         if not node_ids and PREFERRED_LEADERS not in read(self._host).enabled:
-            return []  # Nothing is to be undone, and the feature would bar the way back to an earlier version.
+            return []  # There is nothing to undo, and enabling the feature would prevent a downgrade.
         self.enable_feature(PREFERRED_LEADERS)
         return list_(administer(self._host, ["prefer", node_ids], author, reason))
 
     aprefer = twin(prefer)
 
     def preferred(self) -> list_[str]:
-        """Return the sorted names of the members that are preferred as the leader."""
+        """Return the sorted names of the preferred leaders."""
         node_ids = self._host.query(MACHINE, lambda rows, time: read_preference(rows).node_ids)
         if not node_ids:
             return []
@@ -263,7 +272,7 @@ class Members:
     apreferred = twin(preferred)
 
     def log(self, limit: int = 100) -> list_[MembershipChange]:
-        """Return the newest `limit` changes of members and certificates from the audit trail, the newest first."""
+        """Return the last `limit` changes to members and certificates from the audit trail, newest first."""
         limit = to_count(limit, "limit")
         return self._host.query(MACHINE, lambda rows, time: audit_trail.read_newest(rows, limit))
 
@@ -280,23 +289,24 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Token:
-        """Make a token with which one host may join the cluster once.
+        """Create a single-use token that lets one host join the cluster.
 
         Args:
             name: The name under which the host will join.
-            ttl_s: The time in seconds for which the token is valid.
-            addresses: The IP addresses that the members' firewall rules admit while the token is valid. The default is
-                the addresses to which `name` resolves.
+            ttl_s: The token's lifetime in seconds.
+            addresses: The IP addresses that the members' firewall rules admit while the token is valid. Defaults to the
+                addresses that `name` resolves to.
             observer: If true, the host joins as an observer, which has all data and never votes.
 
         Returns:
-            The token. Pass `str(token)` to the host. Only the token holds its secret, and the cluster stores just the
-            public half. It stays valid when the cluster's root certificate is replaced.
+            The token. Pass `str(token)` to the host. The secret exists only in the token, and the cluster stores just
+            the public half. The token stays valid when the cluster's root certificate is replaced.
 
         Raises:
-            Rejected: A member has this name (code `name-taken`), one of `addresses` is no IP address (`bad-address`),
-                or there are firewall rules and neither `addresses` nor the name gives an address (`no-address`).
-                The first observer is refused while a member is down or of an older version (`feature-missing`).
+            Rejected: A member already has this name (code `name-taken`), one of `addresses` is not an IP address
+                (`bad-address`), or there are firewall rules and neither `addresses` nor the name yields an address
+                (`no-address`). The first observer is refused while a member is down or runs an older version
+                (`feature-missing`).
         """
         sources = self._sources(plain_name(name), addresses)
         view = read(self._host)
@@ -320,14 +330,14 @@ class Members:
             math.ceil(ttl_s),
             sources,
         ]
-        with exempt_from_once():  # The stored answer of an earlier attempt would be about another token.
+        with exempt_from_once():  # The cached result of an earlier attempt would refer to a different token.
             administer(self._host, command, author, reason)
         return token
 
     ainvite = twin(invite)
 
     def _sources(self, name: str, addresses: Sequence[str]) -> list_[str]:
-        """Return the addresses that the firewall rules admit for an invitation: those given, or those of the name."""
+        """Return the addresses that the firewall admits for an invitation: `addresses`, or else those of `name`."""
         sources = to_names(addresses)
         for address in sources:
             if not is_address(address):
@@ -353,26 +363,27 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Member:
-        """Make a member a voter or an observer, and wait until that is done (see `membership.roles`).
+        """Make a member a voter or an observer, and wait for the change to complete (see `membership.roles`).
 
-        The member keeps its data and goes on running. A voter that becomes an observer may be down, or be the leader.
+        The member keeps its data and keeps running. A voter that becomes an observer may be down, or be the leader.
 
         Args:
             name: The member.
-            role: Its new role. Nothing changes if it has that role already.
-            deadline: The longest time in seconds to wait for the change.
+            role: Its new role. Nothing changes if it already has that role.
+            deadline: How long to wait for the change, in seconds.
 
         Returns:
             The member with its new role.
 
         Raises:
             Rejected: Too few of the other voters are up (code `would-lose-quorum` or `no-quorum`), too few are left to
-                endorse the change (`endorsement-needed`), it is the last voter (`last-voter`), the observer that is to
-                vote is down (`member-down`), the cluster has as many members in that role as it may have (`full`),
-                another member is being removed or changes its role (`change-under-way`), certificates are being renewed
-                all the while (`generation-under-way`), or a member does not support observers (`feature-missing`).
-            Unavailable: The change is not done within `deadline`. It is decided then, and the leader goes on with it.
-                Asking for the former role takes it back.
+                endorse the change (`endorsement-needed`), the member is the last voter (`last-voter`), the observer to
+                be promoted is down (`member-down`), the cluster already has the maximum number of members in that role
+                (`full`), another member is being removed or is changing its role (`change-under-way`), a certificate
+                renewal lasted for the whole wait (`generation-under-way`), or a member does not support observers
+                (`feature-missing`).
+            Unavailable: The change did not complete within `deadline`. It is already committed, and the leader
+                continues with it. To cancel it, request the previous role.
         """
         if role not in roles.ROLES:
             raise rejected("bad-role", f"{role!r:.80} is no role", subject="role", remedy="say voter or observer")
@@ -391,14 +402,14 @@ class Members:
     aset_role = twin(set_role)
 
     def _begin_change_of_role(self, member: Member, role: str, end: float, author: str, reason: str) -> None:
-        """Check and propose the change. After a temporary refusal, try again until the monotonic time `end`."""
+        """Validate and propose a role change. Retry temporary refusals until the monotonic time `end`."""
         while True:
             view = read(self._host)
             if self._quorum is not None:
                 roles.check_change(view, self._quorum(), member, role)
             self.enable_feature(roles.FEATURE)
             try:
-                with exempt_from_once():  # The stored answer of an earlier attempt would be its refusal.
+                with exempt_from_once():  # The cached result of an earlier attempt would be its refusal.
                     administer(self._host, ["role", member.node_id, role], author, reason)
                 return
             except Rejected as error:
@@ -417,29 +428,29 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Member:
-        """Remove a member from the cluster, and wait until that is done (see `membership.removal`).
+        """Remove a member from the cluster, and wait for the removal to complete (see `membership.removal`).
 
-        The member may be down, or be the leader. Its node stops when it learns of the removal, and does not start until
+        The member may be down, or be the leader. Its node stops when it learns of the removal, and will not start until
         it has joined again.
 
         Args:
             name: The member to remove.
-            wait_s: The longest time in seconds to wait for the removal. Before it, the call waits up to as long for
-                the others to fetch the files that only this member has, such as held messages.
-            force: If true, remove a running member even though the cluster loses such files.
+            wait_s: How long to wait for the removal, in seconds. Beforehand, the call waits up to the same time for the
+                other members to fetch files that only this member has, such as held messages.
+            force: If true, remove a running member even if the cluster loses such files.
 
         Returns:
             The member as it was before the removal.
 
         Raises:
-            Rejected: Too few of the others are up to decide or to endorse the next certificates (code
-                `would-lose-quorum`), the member itself must endorse them and is down (`endorsement-needed`), there is
+            Rejected: Too few other members are up to commit the removal or endorse the next certificates (code
+                `would-lose-quorum`), the member itself must endorse them but is down (`endorsement-needed`), there is
                 no quorum (`no-quorum`), it is the last voter (`last-voter`), another member is being removed
-                (`change-under-way`), or the member runs and has the only copies of files (`only-there`).
-            Unavailable: The removal is not done within `wait_s` seconds. It is decided then, and the leader goes on
-                with it.
+                (`change-under-way`), or the member is running and has the only copy of some files (`only-there`).
+            Unavailable: The removal did not complete within `wait_s` seconds. It is already committed, and the leader
+                continues with it.
         """
-        # A call that is repeated inside `once` finds its member removed. Of those with that name, it is the latest.
+        # A retry inside `once` finds its member already removed. That member is the most recent one with this name.
         rows = read(self._host).members.values()
         namesakes = [row for row in rows if plain_name(name) in (row.name, row.node_id)]
         if namesakes and all(row.role == "removed" for row in namesakes) and self._is_done_already():
@@ -466,14 +477,14 @@ class Members:
     aremove = twin(remove)
 
     def _is_done_already(self) -> bool:
-        """Return True if an earlier attempt of this call has succeeded inside `once`. Raise its error, if any."""
+        """Return True if an earlier attempt of this call inside `once` succeeded. If it failed, raise its error."""
         if not is_repetition(self._host):
             return False
-        self._host.propose(MACHINE, ["mark"])  # Any command gets the first result, and this one changes nothing.
+        self._host.propose(MACHINE, ["mark"])  # Any command returns the first attempt's result; `mark` is a no-op.
         return True
 
     def _check_removal(self, member: Member) -> None:
-        """Raise `Rejected` if the others cannot decide or endorse without this member."""
+        """Raise `Rejected` if the other members cannot commit or endorse changes without `member`."""
         if self._quorum is None:
             return
         view = read(self._host)
@@ -499,30 +510,30 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Token:
-        """Remove a member and invite a host in its place. If the member is an observer, the host becomes one.
+        """Remove a member and invite a host in its place. If the member is an observer, the host becomes one too.
 
-        If the invitation fails after the member was removed, call `invite` to repeat it.
+        If the invitation fails after the member was removed, retry it by calling `invite`.
 
         Args:
             old: The member to remove. It may be down, but must not be this node.
             new: The name under which the host will join. It may be the same as `old`.
-            ttl_s, addresses: They have the same meaning as for `invite`.
-            wait_s: The longest time in seconds to wait for the removal. The call then waits up to as long again for new
-                certificates without `old`, so that the token names their root.
-            force: It has the same meaning as for `remove`.
+            ttl_s, addresses: As for `invite`.
+            wait_s: How long to wait for the removal, in seconds. The call then waits up to the same time again for new
+                certificates without `old`, so that the token refers to their root.
+            force: As for `remove`.
 
         Returns:
-            The token for the new host, as from `invite`.
+            The token for the new host, as returned by `invite`.
 
         Raises:
-            Rejected: `old` is this node (code `itself`), or `remove` or `invite` has refused.
-            Unavailable: The removal is not done within `wait_s` seconds, and no token was made.
+            Rejected: `old` is this node (code `itself`), or `remove` or `invite` refused.
+            Unavailable: The removal did not complete within `wait_s` seconds, and no token was created.
         """
         if self.get(old).node_id == self._host.id:
             raise rejected("itself", f"{old} cannot replace itself", subject=old, remedy="ask another member")
         if plain_name(new) != self.get(old).name and read(self._host).named(plain_name(new)) is not None:
             raise rejected("name-taken", f"{new} is a member already", subject=new, remedy="choose another name")
-        # This raises now what `invite` would raise for the addresses, while the member is not removed yet.
+        # Fail now, before the member is removed, if `invite` would reject the addresses.
         self._sources(plain_name(new), addresses)
         removed = self.remove(old, wait_s=wait_s, force=force, reason=reason, author=author)
 
@@ -547,15 +558,15 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> None:
-        """Record that the member `name` is now reached at `host` and `port`.
+        """Record that the member `name` is now reachable at `host` and `port`.
 
-        This node links with the member there at once, and its firewall rules admit it, because there may be no quorum
-        without that member.
+        This node immediately links with the member at that address and admits it through its firewall rules, because
+        there may be no quorum without that member.
 
         Raises:
             Rejected: The address is invalid.
-            Unavailable, OutcomeUnknown: No quorum has confirmed the address within `wait_s` seconds. This node goes on
-                using it until it is restarted.
+            Unavailable, OutcomeUnknown: No quorum confirmed the address within `wait_s` seconds. This node keeps using
+                the address until it is restarted.
         """
         check_address(host, port)
         member = self.get(name)
@@ -568,7 +579,7 @@ class Members:
             except Rejected:
                 self._on_moved(member.node_id, (member.host, member.port))
                 raise
-            except (Unavailable, OutcomeUnknown) as error:  # The command may be repeated.
+            except (Unavailable, OutcomeUnknown) as error:  # The command is idempotent.
                 if time.monotonic() >= end:
                     raise type(error)(
                         f"until it is restarted, {self._host.name} dials and admits {member.name} at {host}:{port}, "
@@ -584,7 +595,7 @@ class Members:
 
 
 class Tokens:
-    """Lists and revokes the tokens that `node.members.invite` has made. Programs reach it as `node.tokens`.
+    """Lists and revokes the tokens created by `node.members.invite`. Available as `node.tokens`.
 
     The cluster does not know the tokens' secrets, so they never appear here.
     """
@@ -593,7 +604,7 @@ class Tokens:
         self._host = host
 
     def list(self) -> list[Invitation]:
-        """Return the invitations that are open, used or revoked, and those that have expired within the last day."""
+        """Return the open, used and revoked invitations, and those that expired within the last day."""
         return self._host.query(MACHINE, lambda rows, time: ClusterTables(rows).invitations())
 
     alist = twin(list)  # noqa: A003
@@ -613,7 +624,7 @@ class Tokens:
 
 
 def _wait(is_done: Callable[[], bool], seconds: float) -> bool:
-    """Wait for a condition. Returns False after `seconds`."""
+    """Poll until `is_done` returns True. Return False if that takes longer than `seconds`."""
     end = time.monotonic() + seconds
     while not is_done():
         if time.monotonic() >= end:
@@ -631,7 +642,7 @@ def read(host: Host) -> ClusterView:
 
 
 def facts_of(view: ClusterView) -> ClusterFacts:
-    """Return the cluster's facts. Raises `Unavailable` before the command `genesis`."""
+    """Return the cluster's facts. Raises `Unavailable` until the `genesis` command is applied."""
     if view.facts is None:
         raise unfounded()
     return view.facts
@@ -644,14 +655,14 @@ def emptied_remedy(name: str) -> str:
 
 
 def unfounded() -> Unavailable:
-    """Return the error of a new cluster that has not committed its first command yet."""
+    """Return the error for a new cluster that has not committed its first command yet."""
     return Unavailable("the cluster has no genesis yet", subject="cluster", remedy="ask again in a moment")
 
 
 def propose(host: Host, command: Value) -> Value:
-    """Propose a command of the state machine `cluster`, and return its result.
+    """Propose a command to the `cluster` state machine, and return its result.
 
-    Raises `Rejected`, or `Unavailable` before the command `genesis`.
+    Raises `Rejected`, or `Unavailable` until the `genesis` command is applied.
     """
     try:
         return host.propose(MACHINE, command)
@@ -662,5 +673,5 @@ def propose(host: Host, command: Value) -> Value:
 
 
 def administer(host: Host, command: Value, author: str, reason: str) -> Value:
-    """Propose a command as `propose` does, with an entry in the audit trail."""
+    """Like `propose`, but also record the command in the audit trail."""
     return propose(host, attributed(command, author, host.name, reason))

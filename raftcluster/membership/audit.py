@@ -1,4 +1,4 @@
-"""The changes of members and certificates, for the audit log and as events. `audit_trail` stores them."""
+"""Exposes changes to members and certificates to the audit log and as events. `audit_trail` stores them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftcluster.membership.audit_trail import read_changes, read_count, read_ne
 
 
 class ClusterTrail(AuditTrail):
-    """The changes of members, invitations and certificates. The first one is the creation of the cluster."""
+    """The trail of changes to members, invitations and certificates, starting with the cluster's creation."""
 
     name = "cluster"
     machine = "cluster"

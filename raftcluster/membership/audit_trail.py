@@ -1,8 +1,8 @@
-"""Audit trail: who has changed members and certificates, from where and why.
+"""Audit trail: who changed members and certificates, from where and why.
 
-The machine stores it beside the changes. A decision is proposed as ["attributed", [author, origin, reason], [verb,
-...]]; the command inside is applied as if it had come alone, and leaves an entry. The steps of a generation come alone
-and leave none.
+The state machine stores the trail along with the changes. A decision is proposed as ["attributed", [author, origin,
+reason], [verb, ...]]. The inner command is applied as usual, and also leaves an audit entry. The individual steps of a
+generation are not wrapped in this way and leave no entry.
 
     audit    number (8 bytes, big-endian) -> `MembershipChange`; the newest `MAX_ENTRIES`
 """
@@ -21,13 +21,13 @@ from raftcluster.membership.tables import MEMBERS, ClusterTables, WritableCluste
 AUDIT: Final = "audit"
 ATTRIBUTED: Final = "attributed"
 COUNT: Final = b"audited"
-"""This key in the table `facts` has the number of the newest entry."""
+"""Key in the `facts` table that stores the number of the newest entry."""
 MAX_ENTRIES: Final = 1_000
-"""So many entries are kept, which lasts a mail cluster for years. The nodes' event logs have older ones."""
+"""Number of entries kept, enough for years in a mail cluster. Older ones remain in the nodes' event logs."""
 NOTE_BYTES: Final = 1_024
-"""The author, the origin and the reason may each have so many bytes."""
+"""Maximum size of the author, the origin and the reason, each."""
 ITSELF: Final = "raftcluster"
-"""This is the author of what the cluster has decided by itself."""
+"""The author of changes that the cluster makes automatically."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,29 +37,29 @@ class MembershipChange(TableRow):
     NOUN = "change"
 
     number: int
-    """Counted from 1, also across `restore` and `recover`."""
+    """Sequence number, starting at 1 and continuing across `restore` and `recover`."""
     time: int
-    """This is in milliseconds of cluster time."""
+    """Cluster time of the change, in milliseconds."""
     action: str
-    """See `ACTIONS`."""
+    """The kind of change (see `ACTIONS`)."""
     subject: str
     """A member's name, a generation or a token."""
     author: str
     """A user, a joining host's name, or `ITSELF`."""
     origin: str
-    """The node that was asked, or the address of a host that was no member yet."""
+    """The node that received the request, or the address of a host that was not yet a member."""
     reason: str
 
 
 def attributed(command: Value, author: str, origin: str, reason: str) -> Value:
-    """Return the command with its author, origin and reason. Raises `Rejected` if one of them is too long."""
+    """Wrap `command` with its author, origin and reason. Raises `Rejected` if any of those is too long."""
     note = [author, origin, reason]
     _check(note)
     return [ATTRIBUTED, note, command]
 
 
 def opened(command: Value) -> tuple[list[str] | None, Value]:
-    """Undo `attributed`: return [author, origin, reason] and the command. The first is None for a command alone."""
+    """Undo `attributed`: return [author, origin, reason], or None if `command` is not wrapped, and the command."""
     if not isinstance(command, list) or not command or command[0] != ATTRIBUTED:
         return None, command
     if len(command) != 3:
@@ -69,12 +69,12 @@ def opened(command: Value) -> tuple[list[str] | None, Value]:
 
 
 def is_repeated(tables: ClusterTables, verb: str, arguments: list[Any]) -> bool:
-    """Return whether the audit trail has this decision already.
+    """Return whether the audit trail already has this decision.
 
-    That happens because hosts that join or are readmitted repeat their request until it is answered.
+    Duplicates occur because a host that is joining or being readmitted retries its request until it gets an answer.
     """
     if verb == "begin":
-        # The command has not checked the joiner's fields yet, so the eighth, its token, may be missing or no string.
+        # The joiner's fields are not validated yet, so the eighth, its token, may be missing or not a string.
         joiner = arguments[1]
         has_token = len(joiner) > 7 and isinstance(joiner[7], str)
         token = tables.invitation(joiner[7]) if has_token else None
@@ -100,12 +100,12 @@ def keep(
 
 
 def read_changes(tables: ReadTables, after: int, limit: int) -> list[MembershipChange]:
-    """Return up to `limit` entries with numbers greater than `after`, the oldest first."""
+    """Return up to `limit` entries with numbers greater than `after`, oldest first."""
     return [MembershipChange.unpack(row) for _, row in tables.scan(AUDIT, _key(after + 1), limit=limit)]
 
 
 def read_newest(tables: ReadTables, limit: int) -> list[MembershipChange]:
-    """Return the newest `limit` entries, the newest first."""
+    """Return the last `limit` entries, newest first."""
     return read_changes(tables, max(0, read_count(tables) - limit), limit)[::-1]
 
 
@@ -133,7 +133,7 @@ def _key(number: int) -> bytes:
 
 
 def _member(tables: ClusterTables, node_id: str) -> str:
-    """Return the member's name, or the id of an unknown one."""
+    """Return the member's name, or `node_id` itself if the member is unknown."""
     row = tables.get(MEMBERS, node_id.encode()) if node_id else None
     return node_id if row is None else Member.unpack(row).name
 
@@ -158,13 +158,13 @@ def _rotated(tables: ClusterTables, arguments: list[Any], number: Value) -> str:
 
 
 def _overdue(tables: ClusterTables, number: int, goes_on: Value) -> tuple[str, str] | None:
-    """Describe the command `overdue`, which leaves an entry only if it has aborted the generation."""
+    """Describe an `overdue` command, which leaves an entry only if it aborted the generation."""
     generation = tables.generation(number)
     return None if goes_on or generation is None else ("abort", f"generation {number}: {generation.reason}")
 
 
 def _reported(tables: ClusterTables, arguments: list[Any], result: list[Any]) -> tuple[str, str] | None:
-    """Describe the command `report`, which leaves an entry only for another version or a newly enabled feature."""
+    """Describe a `report` command, which leaves an entry only for a version change or a newly enabled feature."""
     node_id, product, _ = arguments
     before, enabled = result
     if before == product and not enabled:
@@ -199,7 +199,7 @@ ACTIONS: Final[Mapping[str, Callable[[ClusterTables, list[Any], Value], tuple[st
     "prefer": lambda tables, given, result: ("prefer", ", ".join(result) or "no member"),
     "destroy": lambda tables, given, result: ("destroy", str(given[1])),
 }
-"""Maps a verb to the function that describes an applied command, from the arguments `given` and the result.
+"""For each verb, the function that describes an applied command from its arguments (`given`) and its result.
 
-The function returns the action and the subject of the entry, or None if the command has changed nothing.
+The function returns the entry's action and subject, or None if the command changed nothing.
 """

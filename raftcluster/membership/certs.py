@@ -1,6 +1,6 @@
-"""Shows and renews the certificates of a running cluster (`Certs`), and checks a node's directory offline (`verify`).
+"""Inspection and renewal of a running cluster's certificates (`Certs`), and an offline directory check (`verify`).
 
-The threads and errors of `Certs` are those of `api`.
+`Certs` follows the same threading rules and raises the same errors as `api`.
 """
 
 from __future__ import annotations
@@ -49,20 +49,20 @@ from raftcluster.transport.certificates import (
 from raftcluster.transport.handshake import NAME_THE_APP, differing_machines
 
 GENERATION_TIMEOUT: Final = 60.0
-"""This is longer than all deadlines of a generation together."""
+"""Default seconds to wait for a generation. Longer than all of a generation's deadlines combined."""
 POLL_INTERVAL: Final = 0.05
 EXPORT_TOKEN_LIFETIME: Final = 300
-"""The token that `export` makes for itself is valid for this long."""
+"""Lifetime in seconds of the token that `export` creates for its own use."""
 _MAIL_REMEDY: Final = "this cluster was created with mail, so make the request without --no-mail"
 _NO_MAIL_REMEDY: Final = "this cluster was created without mail, so make the request with --no-mail"
 MAX_MACHINES_SHOWN: Final = 10
-"""An error message names at most so many state machines."""
+"""Maximum number of state machines named in an error message."""
 TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """One node's certificate of a generation."""
+    """One node's certificate in a generation."""
 
     node_id: str
     name: str
@@ -87,38 +87,40 @@ class GenerationSummary:
     endorsed_by: list[str]
     excluded: list[str]
     reason: str
-    """Why it was aborted."""
+    """Why the generation was aborted, if it was."""
     begun: str
     took_s: float | None
-    """From its first entry to its last, in cluster time; None unless it came into force."""
+    """Cluster time from the generation's first log entry to its last; None unless it came into force."""
     days_left: float | None
-    """Its first certificate expires after this many days. It is None without certificates."""
+    """Days until the generation's first certificate expires; None if it has no certificates."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hierarchy:
-    """The generation in force, the pending one, and a table of all that are remembered."""
+    """The generation in force, the pending one, and a summary of every generation still on record."""
 
     cluster_id: str
     generation: int
     root_hash: str
-    """SHA-256 of the root certificate, hexadecimal: the end of a token."""
+    """SHA-256 of the root certificate, hexadecimal. It forms the last part of a token."""
     root: bytes
     certificates: list[Certificate]
     pending: Generation | None
     asleep: list[str]
     """Names of members that have no certificate of the generation in force, or do not use it."""
     due: bool
-    """True if the leader has a reason to renew: the generation names a removed member, two thirds of its life are
-    over, or it is not valid yet."""
+    """True if the leader has a reason to renew the certificates.
+
+    The reasons are that the generation names a removed member, is past two thirds of its lifetime, or is not valid yet.
+    """
     generations: list[GenerationSummary]
 
 
 class Certs:
-    """Shows and renews the cluster's certificates. Programs reach it as `node.certs`.
+    """Shows and renews the cluster's certificates. Available as `node.certs`.
 
-    The certificates are replaced as a whole, and each such set of a root and the members' certificates is a numbered
-    generation. Where a method takes `author` and `reason`, they are recorded in the audit trail.
+    All certificates are replaced together. Each such set, consisting of a root and the members' certificates, is a
+    numbered generation. Where a method accepts `author` and `reason`, they are recorded in the audit trail.
     """
 
     def __init__(
@@ -129,8 +131,11 @@ class Certs:
         hello: Callable[[], Mapping[str, Value]] = lambda: {"schema": {}},
         quorum: Callable[[], Quorum] | None = None,
     ) -> None:
-        """`directory` is for `verify`; `admission` and `hello` (its fields about state machines) are for
-        `export`; `quorum` is for `rotate`."""
+        """Connect the API to its node.
+
+        `verify` needs `directory`, and `rotate` uses `quorum`. `export` needs `admission` and the fields of `hello`
+        that describe the state machines.
+        """
         self._quorum = quorum
         self._host = host
         self._hello = hello
@@ -173,17 +178,17 @@ class Certs:
 
     @draws_one_id
     def rotate(self, *, exclude: Sequence[str] = (), reason: str = "", author: str = "") -> int:
-        """Begin a new generation of certificates, and return its number at once. `wait` waits for its completion.
+        """Start a new certificate generation and return its number immediately. Use `wait` to wait for completion.
 
-        The generation is aborted if a member that takes part does not answer in time. Exclude that member then.
+        The generation is aborted if a participating member does not answer in time. In that case, exclude that member.
 
         Args:
-            exclude: The names or ids of the members that do not take part.
+            exclude: The names or ids of members to leave out.
 
         Raises:
-            Rejected: Another generation is pending (code `generation-under-way`), too few voters would take part
-                (`no-quorum-left`), too few would be left to endorse it (`endorsement-needed`), or `exclude` names no
-                member (`no-member`).
+            Rejected: Another generation is pending (code `generation-under-way`), too few voters would participate
+                (`no-quorum-left`), too few would be left to endorse it (`endorsement-needed`), or a name in `exclude`
+                is not a member (`no-member`).
         """
         if self._quorum is not None:
             view = read(self._host)
@@ -200,7 +205,7 @@ class Certs:
         """Abort the pending generation, and return its number.
 
         Raises:
-            Rejected: No generation is pending (code `not-under-way`), or its certificates have been made already
+            Rejected: No generation is pending (code `not-under-way`), or its certificates have already been issued
                 (`minted-already`).
         """
         pending = read(self._host).pending
@@ -214,7 +219,7 @@ class Certs:
     aabort = twin(abort)
 
     def progress(self, number: int) -> str:
-        """Return one line about the progress of generation `number`, which names the members that it waits for."""
+        """Return a one-line progress report for generation `number`, naming the members that it is waiting for."""
         return generation_progress(read(self._host), number)
 
     aprogress = twin(progress)
@@ -262,18 +267,18 @@ class Certs:
     def export(self, request: Value, *, observer: bool = False, reason: str = "", author: str = "") -> dict[str, Value]:
         """Admit a host that has written a request with `request_certificate`.
 
-        No token is needed, because the caller may invite hosts anyway. Repeating a request is safe.
+        No token is needed, because the caller is allowed to invite hosts anyway. It is safe to submit a request again.
 
         Args:
-            request: The bytes of the request file.
+            request: The content of the request file, as bytes.
             observer: If true, the host joins as an observer, which has all data and never votes.
 
         Returns:
-            The bundle for `write_bundle`. It is of use only to the host that holds the request's private key.
+            The bundle for `write_bundle`. It is useful only to the host that holds the request's private key.
 
         Raises:
-            Rejected: The request is malformed (code `malformed`), the host's program or realm does not fit the cluster
-                (`incompatible`), or the cluster refuses the host for another of the reasons of `join`.
+            Rejected: The request is malformed (code `malformed`), the host's application or realm does not match the
+                cluster's (`incompatible`), or the cluster refuses the host for any other reason that applies to `join`.
         """
         if self._admission is None:
             raise rejected("no-directory", "this node admits no hosts")
@@ -298,7 +303,7 @@ class Certs:
             remedy = f"make the request with the members' program and settings; {NAME_THE_APP}"
             raise rejected("incompatible", text, subject=joiner.name, remedy=remedy)
         known = view.live().get(joiner.node_id)
-        # The request is repeated, and the host has its certificate already.
+        # A retried request: the host already has its certificate.
         if known is not None and pin in known.pins:
             return self._admission.bundle(joiner.node_id, known.generation, [pin]).message()
         if observer:
@@ -358,7 +363,7 @@ def _summary(view: ClusterView, generation: Generation) -> GenerationSummary:
 
 @dataclass(frozen=True, slots=True)
 class CertificateReport:
-    """Holds the result of `verify`."""
+    """The result of `verify`."""
 
     node_id: str
     cluster_id: str
@@ -366,23 +371,23 @@ class CertificateReport:
     """The generation whose certificate the node presents."""
     trusted: list[int]
     manifests: int
-    """Verified links of the chain, each endorsed by a majority of the voters before it."""
+    """Number of verified links in the manifest chain, each endorsed by a majority of the preceding voters."""
     first_generation: int
     last_generation: int
     voters: list[str]
     """Node ids in the newest manifest."""
     files: int
-    """Files that were searched for a root's private key."""
+    """Number of files searched for a root's private key."""
     expires: str
-    """End of the presented certificate."""
+    """Expiry time of the presented certificate."""
     problems: list[str] = field(default_factory=list)
 
 
 def verify(path: str | os.PathLike[str]) -> CertificateReport:
-    """Check keys, certificates and the chain of manifests in a node's directory, whether the node runs or not.
+    """Check the keys, certificates and manifest chain in a node's directory, whether or not the node is running.
 
-    Problems are reported, not raised. Raises `StorageRefusal` when `path` is no node's directory. Any thread may call
-    this. It needs no lock, even while the node replaces its certificates.
+    Problems are reported, not raised. Raises `StorageRefusal` if `path` is not a node's directory. May be called from
+    any thread, and needs no lock, even while the node is replacing its certificates.
     """
     with DataDirectory.look(path) as directory:
         node = directory.read_node()
@@ -395,8 +400,8 @@ def verify(path: str | os.PathLike[str]) -> CertificateReport:
             trust_problems: list[str] = []
             links = _verified_chain(keystore, node["cluster_id"], trust_problems)
             presented, trusted, expires = _check_presented(keystore, links, trust_problems)
-            # A running node changes its trust before it deletes a generation. So if the trust is still the same, all
-            # these files were of one state.
+            # A running node updates its trust before it deletes a generation. So if the trust is unchanged, the files
+            # just read were consistent with each other.
             if _readable_trust(keystore) == trust:
                 break
         problems += trust_problems
@@ -430,7 +435,7 @@ def _check_modes(folder: Path) -> list[str]:
     for file in key_files:
         try:
             mode = stat.S_IMODE(file.stat().st_mode)
-        except FileNotFoundError:  # A running node has deleted a retired generation meanwhile.
+        except FileNotFoundError:  # A running node has just deleted a retired generation.
             continue
         if mode & 0o077:
             problems.append(f"{file} may be read by others: its mode is {mode:o}")
@@ -438,7 +443,7 @@ def _check_modes(folder: Path) -> list[str]:
 
 
 def _verified_chain(keystore: Keystore, cluster_id: str, problems: list[str]) -> list[ManifestLink]:
-    """Return the chain of manifests. If it has a problem, add that to `problems`, and return no link."""
+    """Return the manifest chain. If it fails verification, append the reason to `problems` and return no links."""
     try:
         links = keystore.chain()
         manifest_chain.verify(links, cluster_id=cluster_id)
@@ -454,9 +459,9 @@ def _verified_chain(keystore: Keystore, cluster_id: str, problems: list[str]) ->
 def _check_presented(
     keystore: Keystore, links: list[ManifestLink], problems: list[str]
 ) -> tuple[int, tuple[int, ...], str]:
-    """Check the presented certificate and the trusted roots against the chain, and add to `problems`.
+    """Check the presented certificate and the trusted roots against the chain, appending any faults to `problems`.
 
-    Returns the presented generation, the trusted ones, and the date at which the certificate expires.
+    Returns the presented generation, the trusted generations, and the certificate's expiry date.
     """
     try:
         trust = keystore.trust()

@@ -1,7 +1,7 @@
-"""Derives events about members, tokens and generations from two states of the cluster's tables.
+"""Derives events about members, tokens and generations by comparing two states of the cluster's tables.
 
-The caller stores the last state on the disk. So changes are recorded that happened while the node was down, and none is
-recorded again when the tables are a little older after a crash.
+The caller persists the last state. That way, changes made while the node was down are still recorded, and no change is
+recorded twice if the tables are slightly older after a crash.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ Change = tuple[str, dict[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class ObservedCluster:
-    """The part of the tables from which events are made. Its fields are stored as JSON."""
+    """The part of the tables from which events are derived. Its fields are stored as JSON."""
 
     revision: int
     members: dict[str, list[str]]
-    """This maps each node id to [name, address, role]."""
+    """[name, address, role] by node id."""
     tokens: dict[str, list[str]]
-    """This maps each token's id to [invited name, state, expiry]."""
+    """[invited name, state, expiry] by token id."""
     active: int
     root: str
     """SHA-256 of the root in force."""
     pending: int
     """Number of the pending generation; 0 for none."""
     minted: str
-    """SHA-256 of its root; "" until it is minted."""
+    """SHA-256 of the pending generation's root; "" until it is minted."""
     destroyed: str
     """Event id of the decision to destroy the cluster; "" without one."""
     reason: str
 
     @classmethod
     def at(cls, view: ClusterView, invitations: Sequence[Invitation]) -> Self:
-        """Return the state in a `view` of a cluster that has its first generation."""
+        """Extract the state from `view`. The cluster must already have its first generation."""
         assert view.active is not None
         members = {}
         for member in view.members.values():
@@ -65,7 +65,7 @@ class ObservedCluster:
 
     @classmethod
     def at_genesis(cls, stored: bytes) -> Self:
-        """Return the state that a new cluster will begin with. `stored` is the founder's file with the `genesis`."""
+        """Return the initial state of a new cluster. `stored` is the content of the founder's `genesis` file."""
         _, _, (_, _, founder, first_generation) = unpack(stored)
         node_id, name, host, port, _ = founder
         number, root, *_ = first_generation
@@ -83,7 +83,7 @@ class ObservedCluster:
 
 
 def changes(before: ObservedCluster, after: ObservedCluster) -> Iterator[Change]:
-    """Yield the events that lead from one state to the other, with those steps in between that the end implies."""
+    """Yield the events that lead from `before` to `after`, including intermediate steps that `after` implies."""
     yield from _tokens(before, after)
     yield from _members(before, after)
     yield from _generations(before, after)
@@ -105,7 +105,7 @@ def _members(before: ObservedCluster, after: ObservedCluster) -> Iterator[Change
         who = {"member": name, "member_id": node_id}
         if node_id not in before.members:
             yield "member-joined", {**who, "address": address}
-        # A new member is compared with a learner of its name and address, since it may have got further already.
+        # Compare a new member with a learner of the same name and address, since it may already be past that stage.
         former_name, former_address, former_role = before.members.get(node_id, [name, address, "learner"])
         if former_address != address:
             yield "member-moved", {**who, "before": former_address, "after": address}
@@ -123,7 +123,7 @@ def _generations(before: ObservedCluster, after: ObservedCluster) -> Iterator[Ch
     if before.pending and before.pending not in (after.pending, after.active) and after.active < before.pending:
         yield "generation-aborted", {"generation": before.pending}
     if after.active != before.active:
-        # The steps of the new generation that the earlier state has not shown are made up for here.
+        # Emit the steps of the new generation that happened between the two states.
         if after.active > newest_seen:
             yield "generation-begun", {"generation": after.active}
         if after.active > newest_seen or not before.minted:

@@ -1,18 +1,18 @@
-"""Tears down a node whose cluster is destroyed. Nothing is removed before the proof of the destruction is durable.
+"""Teardown of a node whose cluster was destroyed. Nothing is removed until the proof of destruction is durable.
 
-    1 record   write the tombstone to the archive, outside the data directory, the event `cluster-destroyed` to the
-               node's and the system's log, and the node's log to the archive, all of it durably
-    2 mark     the data directory gets a marker with all that the next steps need
+    1 record   durably write the tombstone to the archive (outside the data directory), the `cluster-destroyed`
+               event to the node's log and the system log, and the node's log to the archive
+    2 mark     write a marker to the data directory with everything that the remaining steps need
     3 stop     the node
     4 remove   firewall rules, keys and certificates, genesis, tables, log, everything else, and the marker last
     5 restore  remove the directory and its parents, unless they existed before the node
 
-When `push` has installed the software for this node, the marker stays instead of step 5: the systemd unit or
-`supervise`, which run as root, then remove software, user, unit, directory and marker with the script that `push` has
-left.
+If `push` installed the software for this node, the marker is kept and step 5 is skipped. The systemd unit or
+`supervise`, which run as root, then remove the software, user, unit, directory and marker using a script left by
+`push`.
 
-Steps 1 and 2 are in `destruction_recorder`. After a crash the next start, or `finish`, goes on: every step looks
-for what is left of it.
+Steps 1 and 2 are in `destruction_recorder`. After a crash, the next start or `finish` resumes the teardown: each step
+checks what it still has to do.
 """
 
 from __future__ import annotations
@@ -42,24 +42,24 @@ from raftcluster.storage.directory import (
 
 MARKER: Final = "DESTROYED"
 _REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
-"""These are removed in this order, so that the credentials go first."""
+"""Removed first, and in this order, so that the credentials go before anything else."""
 
 
 @dataclass(frozen=True, slots=True)
 class TeardownMarker:
-    """Holds the content of the marker, which is all that is needed to finish without the rest of the directory."""
+    """The content of the marker: everything needed to finish the teardown without the rest of the directory."""
 
     event_id: str
     node: Mapping[str, Any]
-    """This is the content of node.json."""
+    """The content of node.json."""
     before: Mapping[str, Any]
-    """This is the result of `DataDirectory.read_before`."""
+    """The result of `DataDirectory.read_before`."""
     software: str = ""
-    """The software under this prefix is removed as well. It is empty if there is none."""
+    """Installation prefix of software to remove as well, or "" if there is none."""
 
 
 def mark(directory: DataDirectory, event_id: str, software: str = "") -> None:
-    """Write the marker."""
+    """Write the teardown marker to the data directory."""
     before = directory.read_before()
     marked = {"event_id": event_id, "node": directory.read_node(), "before": before, "software": software}
     directory.write(MARKER, json.dumps(marked, indent=2, sort_keys=True).encode())
@@ -72,7 +72,7 @@ def is_marked(path: str | os.PathLike[str]) -> bool:
 
 
 def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
-    """Read the marker. Raises `StorageFailed` when it is damaged, `StorageRefusal` when there is none."""
+    """Read the teardown marker. Raises `StorageFailed` if it is damaged, and `StorageRefusal` if there is none."""
     file = Path(path) / MARKER
     content = read_object(file)
     if content is None:
@@ -100,10 +100,10 @@ def wipe(
     *,
     stay_marked: bool = False,
 ) -> None:
-    """Take steps 4 and 5, except for the firewall rules, in a marked directory that no process uses.
+    """Perform teardown steps 4 and 5, except for the firewall rules, in a marked directory that no process is using.
 
-    `on_finished` is called when only the marker is left, which goes last so that a crash leaves a marked directory. The
-    call may be repeated. Raises `OSError`.
+    `on_finished` is called when only the marker is left. The marker is removed last, so that a crash leaves the
+    directory marked. Idempotent. Raises `OSError`.
     """
     root = Path(path)
     if not is_marked(root):
@@ -135,7 +135,7 @@ def wipe(
 
 
 def _restore(root: Path, before: Mapping[str, Any]) -> None:
-    """Remove the directory and the parents that were made for it, unless it existed before the node."""
+    """Remove the directory and any parents created for it, unless it existed before the node."""
     if before.get("existed"):
         return
     for folder in [root, *map(Path, before.get("made", []))]:

@@ -44,16 +44,16 @@ def init(
     author: str = "",
     sign: Signer | None = None,
 ) -> str:
-    """Make `path` the data directory of a new cluster's first node, and return the cluster's id.
+    """Initialize `path` as the data directory of a new cluster's first node, and return the cluster's id.
 
     The node proposes the cluster's first command, `genesis`, when it starts.
 
-    `cluster` is the cluster's name, by default the node's. `lab` is kept for compatibility. `firewall` is the result of
-    the firewall's pre-installation check, None for a node without firewall rules. `author` and `reason` go into the
-    audit trail. `sign` replaces the minting child.
+    `cluster` is the cluster's name, and defaults to the node's name. `lab` is kept for compatibility. `firewall` is the
+    result of the firewall's pre-installation check, or None for a node without firewall rules. `author` and `reason` go
+    into the audit trail. `sign` replaces the child process that mints certificates.
 
-    Raises `Rejected` for a bad name or address, `StorageRefusal` when the directory is not empty, `Refusal` when the
-    minting child cannot run. It can be repeated after an interruption: node.json is written last.
+    Raises `Rejected` for a bad name or address, `StorageRefusal` if the directory is not empty, and `Refusal` if the
+    minting process cannot run. Safe to retry after an interruption, because node.json is written last.
     """
     check_name(name)
     check_address(*advertise)
@@ -81,9 +81,9 @@ def first_generation(
     product: str,
     sign: Signer | None = None,
 ) -> list[Value]:
-    """Create the first `generation` in the keystore of the founder, and return the command `genesis`.
+    """Create the first `generation` in the founder's keystore, and return the `genesis` command.
 
-    Raises `Refusal` when the minting child cannot run.
+    Raises `Refusal` if the child process that mints certificates cannot run.
     """
     node_id = facts.founder
     request = keystore.request(generation)
@@ -100,9 +100,10 @@ def first_generation(
 
 
 def name_product(directory: DataDirectory, node: dict[str, Any], product: str) -> dict[str, Any]:
-    """Name the product of a new cluster that was created without one, before its first start.
+    """Set the product of a new cluster that was created without one, before its first start.
 
-    `node` is node.json. Returns its new content, which is written last, so that an interrupted change is repeated.
+    `node` is the content of node.json, and the new content is returned. That file is written last, so that an
+    interrupted change is retried.
     """
     if product_name(node["product"]) != product_name(PRODUCT) or not exists(directory.path / GENESIS):
         return node
@@ -115,6 +116,6 @@ def name_product(directory: DataDirectory, node: dict[str, Any], product: str) -
 
 
 def _directory(path: str | os.PathLike[str]) -> DataDirectory:
-    """Open a new directory, or one that an earlier attempt has begun."""
+    """Open a new data directory, or one left unfinished by an earlier attempt."""
     others = ("node.json", "join.json", "restore.json")
     return DataDirectory.begin(path, lambda root: not any(exists(root / name) for name in others))

@@ -1,14 +1,14 @@
-"""The question before a member is given up: what exists only there?
+"""Checks for data that exists only on a member that is about to be given up.
 
-    remove, replace   `files_only_on` asks for recorded files, such as held messages. The tables need no question,
-                      because the members that stay commit the removal after all earlier changes. The same removal
-                      serves a member that rejoins, and an empty host that replaces its former self.
-    recover, preview  `changes_only_on` asks for later changes. `files_only_elsewhere` counts the files that the
-                      survivor lacks. They are no reason to refuse: they stay on their hosts, and `rejoin` keeps them.
-    founding          needs no count, because an empty host founds nothing once it has heard of any member.
+    remove, replace   `files_only_on` checks for recorded files, such as held messages. The tables need no check,
+                      because the remaining members commit the removal after all earlier changes. The same removal
+                      is used for a member that rejoins, and for an empty host that replaces its former self.
+    recover, preview  `changes_only_on` checks for later changes. `files_only_elsewhere` counts the files that the
+                      survivor lacks. Those are no reason to refuse: they stay on their hosts, and `rejoin` keeps them.
+    founding          needs no check, because an empty host never founds a cluster once it has heard of any member.
 
-Only a member that answers is asked, so a dead one can always be given up. `check_nothing_lost` turns the answers into
-a refusal, which the option `force` overrides.
+Only members that respond are checked, so a dead one can always be given up. `check_nothing_lost` turns the results into
+a refusal, which the `force` option overrides.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from raftcluster.transport.trust import Trust
 log = logging.getLogger("raftcluster.cluster")
 
 POLL_INTERVAL: Final = 0.5
-"""While the other members fetch files, these are counted again at this interval."""
+"""Seconds between recounts while the other members fetch files."""
 
 
 class DataLoss(NamedTuple):
-    """Things of one kind that the cluster would lose with a member."""
+    """A count of items of one kind that the cluster would lose along with a member."""
 
     member: str
     """The member's name."""
     kind: str
-    """What the things are, in the plural."""
+    """What the items are, as a plural noun."""
     number: int
 
     def __str__(self) -> str:
@@ -50,15 +50,15 @@ class DataLoss(NamedTuple):
 
 
 class StatusAnswer(NamedTuple):
-    """What a running member tells a stopped node about itself."""
+    """A running member's answer to a status query from a stopped node."""
 
     status: NodeStatus
     receipt: dict[str, int] | None
-    """This is the member's own receipt (see `consensus.receipts`). Release 0.5.0 and earlier ones give none."""
+    """The member's own receipt (see `consensus.receipts`). Releases up to 0.5.0 do not send one."""
 
 
 class CountedFiles(Protocol):
-    """The part of `raftcluster.extension.RecordedFiles` that the question needs."""
+    """The part of `raftcluster.extension.RecordedFiles` that the data loss checks need."""
 
     name: str
 
@@ -75,7 +75,7 @@ def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
 
 
 def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[DataLoss]:
-    """Wait at most `seconds` for the others to fetch the files that only `member` has, and return what is left."""
+    """Wait up to `seconds` for other members to fetch the files that only `member` has, and return what remains."""
     end = time.monotonic() + seconds
     while True:
         counted = [DataLoss(member.name, kind.name, kind.count_only_on(member.node_id)) for kind in kinds]
@@ -86,7 +86,7 @@ def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float)
 
 
 def files_only_elsewhere(kind: CountedFiles, records: Iterable[tuple[bytes, bytes]], directory: Path) -> str:
-    """Return a sentence about the recorded files that the stopped node in `directory` lacks, or an empty text."""
+    """Return a sentence about the recorded files that the stopped node in `directory` lacks, or "" if it has all."""
     files = filter(None, (kind.file_of(key, value) for key, value in records))
     if number := kind.count_absent(directory, (name for name, _ in files)):
         return f"{kind.name} that are lost unless a host that has them rejoins with its data directory: {number}"
@@ -94,10 +94,10 @@ def files_only_elsewhere(kind: CountedFiles, records: Iterable[tuple[bytes, byte
 
 
 def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keystore, origin: str) -> StatusAnswer | None:
-    """Return the status of a running member, or None if it is still starting. The question comes from a stopped node.
+    """Query a running member's status on behalf of a stopped node. Return None if the member is still starting.
 
-    `greeting` is the member's own, and `keystore` that of the stopped node, which connects from the host `origin`.
-    Raises `RaftclusterError` or `OSError` if the member cannot be asked.
+    `greeting` is the member's greeting. `keystore` belongs to the stopped node, which connects from the host `origin`.
+    Raises `RaftclusterError` or `OSError` if the query fails.
     """
     stored = keystore.trust()
     program = {name: greeting.get(name) for name in ("product", "schema")}
@@ -112,10 +112,9 @@ def ask_for_status(node_id: str, greeting: Mapping[str, Value], keystore: Keysto
 def changes_only_on(
     member: Member, greeting: Mapping[str, Value], keystore: Keystore, origin: str, last_index: int
 ) -> DataLoss | None:
-    """Ask a member for the entries that it has committed after `last_index`, in the name of a stopped node.
+    """Ask a member, on behalf of a stopped node, how many entries it has committed after `last_index`.
 
-    The other arguments are those of `ask_for_status`. The result is None if the member has no such entries, or does
-    not say so.
+    The other arguments are as for `ask_for_status`. Returns None if the member has no such entries or does not answer.
     """
     try:
         answer = ask_for_status(member.node_id, greeting, keystore, origin)

@@ -1,8 +1,8 @@
-"""Decides a node's next actions from the cluster's tables and the node's own state. Nothing here has a side effect.
+"""Pure functions that decide a node's next actions from the cluster's tables and the node's own state.
 
-No process drives a generation from beginning to end. Each node compares the tables (`ClusterView`) with its own state
-(`NodeState`) and does its missing part; the leader also does the cluster's part. All actions are idempotent, so after a
-crash the same comparison finds what is left to do.
+No single process drives a generation from start to finish. Each node compares the tables (`ClusterView`) with its own
+state (`NodeState`) and does whatever is missing from its part. The leader also does the cluster-wide part. All actions
+are idempotent, so after a crash the same comparison finds what is left to do.
 
     phase    every node                                                leader
     collect  create a key, request a certificate                       mint when all have; late: exclude, or abort
@@ -11,12 +11,12 @@ crash the same comparison finds what is left to do.
     active   trust its root only, delete older keys                    promote learners; renew when due
     asleep   follow the public chain, ask for readmission              --
 
-1. A view older than one that this node has acted upon is ignored: tables are written behind the log, and a joiner
-   begins with the view in its bundle.
-2. A report follows only after its subject is durable on this node.
-3. A key is deleted only when the tables show that no node needs it, and never one newer than the tables.
+1. A view older than one that this node has already acted on is ignored. Such views occur because table writes lag
+   behind the log, and because a joiner starts from the view in its bundle.
+2. A node reports a step only after the step is durable on its disk.
+3. A key is deleted only when the tables show that no node needs it, and never if it is newer than the tables.
 4. A removed member loses its vote first; see `removal`.
-5. An observer stores, trusts and presents a generation like any node, but neither requests nor reports; see `roles`.
+5. An observer stores, trusts and presents a generation like any node, but sends no requests or reports; see `roles`.
 """
 
 from __future__ import annotations
@@ -58,16 +58,16 @@ from raftcluster.membership.records import Generation, Member, product_name
 from raftcluster.membership.tables import ClusterView
 
 RENEWAL_INTERVAL_MS: Final = 60 * 86_400_000
-"""A generation is renewed after two thirds of its certificates' 90 days."""
+"""Age at which a generation is renewed: two thirds of its certificates' 90-day lifetime."""
 RENEWAL_PAUSE_MS: Final = 60_000
-"""After a generation was aborted, the leader waits this long before it begins a renewal by itself.
+"""How long the leader waits after an aborted generation before it starts a renewal automatically.
 
-A generation whose certificates have expired is also replaced only once it is this old.
+Also the minimum age at which a generation with expired certificates is replaced.
 """
 MIN_POSTDATED_AGE_MS: Final = 3_000
-"""A generation is replaced because of its dates only once it is this old.
+"""Minimum age at which a generation is replaced because its certificates are not valid yet.
 
-So a clock that keeps jumping leaves time for other work.
+This leaves time for other work if a clock keeps jumping.
 """
 POSTDATED_ALARM: Final = (
     "this node's certificate is not valid yet: a clock was ahead when it was made, or this host's is behind. "
@@ -75,10 +75,9 @@ POSTDATED_ALARM: Final = (
     "Check the clocks; the certificate is renewed once a majority of the members runs"
 )
 GATHER_TIMEOUT_MS: Final = 3_000
-"""A generation with a joiner waits this long for other invited hosts, so that hosts installed together share one
-generation."""
+"""How long a generation with a joiner waits for other invited hosts, so hosts installed together can share it."""
 ISOLATED_ALARM_DELAY: Final = 15.0
-"""A node that is isolated for this long raises an alarm."""
+"""Seconds of isolation after which a node raises an alarm."""
 ISOLATED_ALARM: Final = (
     "this node is linked with less than a majority of the members. "
     "If they have destroyed the cluster, bring their tombstone here with raftcluster destroy --tombstone FILE"
@@ -88,22 +87,22 @@ OTHER_PRODUCT_ALARM: Final = (
     "raftcluster members rename-product"
 )
 READMISSION_DELAY: Final = 3.0
-"""A node that is isolated for this long tries to be readmitted, because it may have missed a generation.
+"""Seconds of isolation after which a node requests readmission, in case it has missed a generation.
 
-The time is longer than the pause between two dials.
+Longer than the interval between two dial attempts.
 """
 
 
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
-    """Return this node's next actions, in their order. There are none if it has done its part for now."""
+    """Return this node's next actions in order, or an empty list if it has nothing to do for now."""
     if view.facts is None or view.active is None:
         # This node has not applied the cluster's first command yet.
         return [ProposeGenesis()] if local.founder else _check_links(local)
     if view.destruction is not None:
-        # A destruction cannot be revoked, so it also holds in a view that is out of date.
+        # Destruction is irrevocable, so it applies even if the view is out of date.
         return destruction.decide(view, view.destruction, local)
     if view.revision < local.revision:
-        # The tables are behind what this node has acted upon already (rule 1).
+        # The tables are older than a view that this node has already acted on (rule 1).
         return _check_links(local)
     me = view.live().get(local.node_id)
     if me is None:
@@ -114,7 +113,7 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     actions += _report_program(view, me, local)
     actions += _check_links(local)
     if view.removing == me.node_id and 0 < local.isolated_s < READMISSION_DELAY:
-        # The others may have closed their links before this node has heard that its removal is committed.
+        # The other members may have closed their links before this node heard that its removal was committed.
         actions.append(RequestReadmission())
     if local.leader:
         actions += _lead(view, local)
@@ -131,8 +130,9 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
     if local is not None:
         if stalled := promotion.stalled_learners(view, local):
             return f"{', '.join(stalled)} down before getting a vote: other members wait for theirs"
-        # The age alone is not enough, because cluster time lags when hosts were frozen, or began with old clocks.
-        # A leader whose clock is ahead leaves these renewals to another, as its own certificates might not be valid.
+        # Age alone is not enough, because cluster time lags if hosts were frozen or started with old clocks. A leader
+        # whose clock is ahead leaves these renewals to another leader, since the certificates that it would mint might
+        # not be valid yet.
         if local.expired and not local.clock_ahead and age_ms >= RENEWAL_PAUSE_MS:
             return "its certificates have expired"
         if local.postdated and not local.clock_ahead and age_ms >= MIN_POSTDATED_AGE_MS:
@@ -143,14 +143,14 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
 
 
 def peers(view: ClusterView, node_id: str) -> dict[str, Member]:
-    """Return the members that may link with `node_id`, by their ids. A member without a pin has no key to link with."""
+    """Return the members that may link with `node_id`, by id. A member without a pin has no key to link with."""
     return {member.node_id: member for member in view.live().values() if member.pins and member.node_id != node_id}
 
 
 def has_majority(view: ClusterView, known: Collection[str], linked: Collection[str]) -> bool:
-    """Return True if the `linked` members are a majority of the `known` ones. Both include this node.
+    """Return True if the `linked` members are a majority of the `known` ones. Both collections include this node.
 
-    Observers are left out of both: a node is neither isolated because they are down, nor in touch because they are up.
+    Observers are ignored in both, so whether they are up or down has no effect on whether a node counts as isolated.
     """
     observers = view.observers()
     return len(set(linked) - observers) >= majority(len(set(known) - observers))
@@ -172,7 +172,7 @@ def _check_links(local: NodeState) -> list[Action]:
 
 
 def _report_program(view: ClusterView, me: Member, local: NodeState) -> list[Action]:
-    """Report the running program when the tables have another version or other features of it."""
+    """Report the running application if its version or features differ from those in the tables."""
     features = reportable(view, local.features, local.default_features)
     if not me.generation or not local.product:
         return []
@@ -198,12 +198,12 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
 
     use = _generations_to_use(view, active, local)
     if use.present not in local.stored:
-        # This node cannot present what it should. If the tables have no certificate for it, it has missed a generation.
+        # This node lacks the certificate it should present. If the tables have none for it, it missed a generation.
         if not any(me.node_id in generation.certificates for generation in minted):
             actions.append(RequestReadmission())
         return actions
     if use.present != local.presented or set(use.trust) != set(local.trusted):
-        # The reports wait for a later step, when this change is durable (rule 2).
+        # Reports must wait for a later step, when this change is durable (rule 2).
         actions.append(use)
         return actions
 
@@ -214,7 +214,7 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
         else:
             actions += _report_generation(view, pending, local)
     elif me.asleep_since and pending is None:
-        # The node presents the generation in force, although the tables say that it has missed that.
+        # The node presents the generation in force, but the tables still say that it missed that generation.
         actions.append(Propose(["awake", me.node_id]))
     if is_observer and pending is None and view.standing.get(me.node_id) != local.spare:
         actions.append(RequestStanding())
@@ -224,7 +224,7 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
 
 
 def _request_certificate(view: ClusterView, me: Member, local: NodeState) -> list[Action]:
-    """Request a certificate of the pending generation, unless the tables have the request that is on this disk."""
+    """Request a certificate in the pending generation, unless the tables already have the request stored on disk."""
     pending = view.pending
     if pending is None or pending.phase != "collect" or pending.number in local.stored:
         return []
@@ -237,7 +237,7 @@ def _request_certificate(view: ClusterView, me: Member, local: NodeState) -> lis
 
 
 def _store_generation(view: ClusterView, generation: Generation, local: NodeState) -> list[Action]:
-    """Store what this node's disk lacks of a generation that is minted."""
+    """Store the parts of a minted generation that are missing from this node's disk."""
     number = generation.number
     certificate = generation.certificates.get(local.node_id)
     if certificate is None:
@@ -254,7 +254,7 @@ def _store_generation(view: ClusterView, generation: Generation, local: NodeStat
 
 
 def _endorse_amendment(view: ClusterView, me: Member) -> list[Action]:
-    """Endorse the pending amendment, if the chain names this node as a voter and it has not done so yet."""
+    """Endorse the pending amendment, if the chain names this node as a voter and it has not endorsed it yet."""
     amendment = view.amendment
     if amendment is None or me.node_id in amendment.endorsements or me.node_id not in view.chain_voters():
         return []
@@ -266,7 +266,7 @@ def _delete_old_generations(view: ClusterView, active: Generation, local: NodeSt
     needed = {active.number}
     if view.pending is not None:
         needed.add(view.pending.number)
-    # A generation that is newer than the tables stays (rule 3).
+    # Keep any generation that is newer than the tables (rule 3).
     old = sorted(number for number in local.on_disk if number <= view.newest and number not in needed)
     return [DeleteGenerations(tuple(old))] if old else []
 
@@ -283,7 +283,7 @@ def _generations_to_use(view: ClusterView, active: Generation, local: NodeState)
 
 
 def _is_time_to_present(view: ClusterView, pending: Generation, local: NodeState) -> bool:
-    """Return True if this node is to present its certificate of the pending generation."""
+    """Return True if this node should now present its certificate from the pending generation."""
     if local.node_id not in pending.certificates or pending.number not in local.stored:
         return False
     if local.node_id in pending.switched:
@@ -291,7 +291,7 @@ def _is_time_to_present(view: ClusterView, pending: Generation, local: NodeState
         return True
     if pending.phase != "switch":
         return False
-    # Followers switch first, the leader last. A node that has switched does not go back when it is elected meanwhile.
+    # Followers switch first and the leader last. A node that has switched does not switch back if it is then elected.
     if not local.leader or local.presented == pending.number:
         return True
     others = view.awaited() - {local.node_id}
@@ -302,12 +302,12 @@ def _report_generation(view: ClusterView, pending: Generation, local: NodeState)
     """Report first that this node trusts the pending generation, and later that it has switched to it."""
     node_id = local.node_id
     has_certificate = node_id in pending.certificates
-    # A member that is leaving has no certificate. It endorses, and is then listed only among the endorsements.
+    # A leaving member gets no certificate. It endorses the generation, and is then listed only in `endorsements`.
     if pending.phase == "trust" and node_id not in pending.trusted and node_id not in pending.endorsements:
         if has_certificate or node_id in pending.leaving:
             return [TrustGeneration(pending.number)]
         return []
-    # The leader has gone on without this node. It must still report its trust, or `switched` would be rejected.
+    # The leader moved on without this node, which must still report its trust, or `switched` would be rejected.
     if pending.phase == "switch" and node_id not in pending.trusted and has_certificate:
         return [TrustGeneration(pending.number)]
     # The links are replaced before the report, since the old root is no longer trusted once all have reported.
@@ -319,10 +319,10 @@ def _report_generation(view: ClusterView, pending: Generation, local: NodeState)
 
 
 def _relink(view: ClusterView, pending: Generation, local: NodeState) -> list[Action]:
-    """Replace the links on which this node does not show the pending generation, once it presents that."""
+    """Once this node presents the pending generation, replace the links on which it still presents another one."""
     if local.presented != pending.number:
         return []
-    # An excluded member or an observer may hang, so a link to it is not waited for.
+    # An excluded member or an observer may be hung, so do not wait for links to those.
     taking_part = {*pending.holders(), *pending.leaving} - view.observers()
     outdated = sorted(peer for peer, shown in local.links.items() if shown != pending.number and peer in taking_part)
     return [Relink(tuple(outdated))] if outdated else []
@@ -332,7 +332,7 @@ def _relink(view: ClusterView, pending: Generation, local: NodeState) -> list[Ac
 
 
 def _lead(view: ClusterView, local: NodeState) -> list[Action]:
-    """Return the leader's actions for the cluster: generations first, then the chain's voters, then the engine's."""
+    """Return the leader's cluster-wide actions: generations first, then the chain's voters, then the Raft voters."""
     actions: list[Action] = []
     if view.pending is not None:
         actions += _advance(view, view.pending, local)
@@ -342,9 +342,9 @@ def _lead(view: ClusterView, local: NodeState) -> list[Action]:
         chain_voters = view.chain_voters()
         if promotion.wanted_voters(chain_voters, view.live().values()) != chain_voters:
             actions.append(ProposeAmendment())
-    # Nothing is concluded from a change of the voters that is not committed, as another leader may not have it.
+    # Do not act on an uncommitted change of voters, because the next leader might not have it.
     if not local.changing:
-        # A demotion waits while there is something to do for a learner.
+        # Demotions wait until there is nothing left to do for learners.
         actions += promotion.decide(view, local) or roles.decide(view, local)
         actions += removal.decide(view, local)
     return actions
@@ -362,8 +362,8 @@ def _is_time_to_renew(view: ClusterView, local: NodeState) -> bool:
 def _missing_endorsers(view: ClusterView, pending: Generation, local: NodeState) -> list[str]:
     """Return the names of the members that are down, if the generation cannot be endorsed without them.
 
-    An excluded member that is back helps to decide, but may not endorse. So a cluster with a quorum could mint a
-    generation that neither comes into force nor can be aborted.
+    An excluded member that comes back counts toward the quorum, but may not endorse. Without this check, a cluster with
+    a quorum could mint a generation that can neither come into force nor be aborted.
     """
     if not pending.excluded or view.head is None:
         return []
@@ -376,9 +376,9 @@ def _missing_endorsers(view: ClusterView, pending: Generation, local: NodeState)
 
 
 def _advance(view: ClusterView, pending: Generation, local: NodeState) -> list[Action]:
-    """Take a generation to its next phase when all members have reported, or at a deadline."""
+    """Advance a generation to its next phase once all members have reported, or when the phase times out."""
     if local.node_id in pending.leaving:
-        # This node is removed when the generation enters the phase `switch`, so another one has to lead by then.
+        # This node is removed when the generation enters the `switch` phase, so another node must lead by then.
         return [TransferLeadership()]
     if pending.phase == "collect":
         return _end_collect_phase(view, pending, local)
@@ -388,7 +388,7 @@ def _advance(view: ClusterView, pending: Generation, local: NodeState) -> list[A
 
 
 def _end_collect_phase(view: ClusterView, pending: Generation, local: NodeState) -> list[Action]:
-    """Mint the generation when all requests are there. At the deadline, let the command `overdue` decide."""
+    """Mint the generation once all requests have arrived. On timeout, let the `overdue` command decide."""
     waited_ms = view.time - pending.begun
     if view.invited and waited_ms < GATHER_TIMEOUT_MS:
         return []
@@ -398,12 +398,12 @@ def _end_collect_phase(view: ClusterView, pending: Generation, local: NodeState)
             return [Propose(["overdue", pending.number])]
         return []
 
-    # A minted generation cannot be aborted any more, so this is the last moment for these two checks.
+    # A minted generation can no longer be aborted, so this is the last chance for these two checks.
     if down := _missing_endorsers(view, pending, local):
         reason = f"{', '.join(down)} went down, and too few are left to sign it"
         return [Propose(["abort", pending.number, reason])]
     if local.clock_ahead:
-        # This node is about to hand the leadership over, and the next leader mints.
+        # This node is about to hand over leadership, and the next leader will mint.
         return []
     requests = {node_id: pending.requests[node_id] for node_id in holders}
     return [Mint(pending.number, requests)]

@@ -1,12 +1,12 @@
-"""Destruction of the cluster: its commands, and the decisions of each node.
+"""Destruction of the cluster: the replicated commands, and each node's decisions.
 
-    sign      each voter signs the tombstone; no node goes on before a majority has
-    record    each node writes tombstone and event outside its data directory, durably, and reports it
-    wipe      each node stops and removes its data once all have reported; others find the tombstone later
+    sign      each voter signs the tombstone; no node proceeds until a majority has signed
+    record    each node durably writes the tombstone and the event outside its data directory, and reports that
+    wipe      each node stops and removes its data once all have reported; absent nodes find the tombstone later
 
-The leader goes last, so that the reports of the others are committed and reach them. After `destroy` no other command
-is applied, so the tombstone's statement is the same on every node. Signatures are only stored here; each node verifies
-them before it acts.
+The leader goes last, so that the other nodes' reports are committed and reach them. No unrelated command is applied
+after `destroy`, so the tombstone's statement is the same on every node. The commands only store the signatures; each
+node verifies them before it acts.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from raftcluster.membership.records import Destruction, rejected
 from raftcluster.membership.tables import FACTS, ClusterView, Commands, WritableClusterTables
 
 FAREWELL_TIMEOUT: Final = 5.0
-"""A node waits this long for members without a link, and a leader for the others to learn that all have reported."""
+"""Seconds that a node waits for unlinked members, and that a leader waits for the others to see all reports."""
 DESTROY_TIMEOUT: Final = 30.0
-"""A node that has recorded the destruction wipes itself after this time in any case."""
+"""Seconds after which a node that has recorded the destruction wipes itself regardless of the other members."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")
-"""Only these commands are applied in a cluster that is being destroyed."""
+"""The only commands that are applied while the cluster is being destroyed."""
 SIGNATURE_BYTES: Final = 1_024
 
 
 def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Action]:
-    """Return this node's next actions in a cluster that is being destroyed, in their order."""
+    """Return this node's next actions, in order, in a cluster that is being destroyed."""
     live = view.live()
     if local.node_id not in live:
-        # A node that is no member neither signs nor reports, since its commands would be rejected.
+        # A node that is not a member neither signs nor reports, since its commands would be rejected.
         if local.recorded:
             return [Wipe()]
         if local.endorsed:
@@ -71,7 +71,7 @@ def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Ac
 
 
 def _may_wipe(local: NodeState, missing: set[str], has_reported: bool) -> bool:
-    """Return True if this node has waited long enough. `missing` are the other members that have not reported."""
+    """Return True if this node has waited long enough to wipe itself. `missing` are the peers yet to report."""
     if local.destroying_s >= DESTROY_TIMEOUT:
         return True
     if not has_reported:
@@ -100,9 +100,9 @@ def _destroy(
     reason: str,
     keep_software: bool,
 ) -> Value:
-    """Decide to destroy the cluster, and return the id of that event. A repeated command returns the first one's id.
+    """Commit to destroying the cluster, and return the event id. A duplicate command returns the original id.
 
-    The operator confirms with the cluster's `name`, and with `every_node` if it has several members.
+    The operator confirms by giving the cluster's `name`, and by setting `every_node` if there are several members.
     """
     facts = tables.facts()
     if facts is None or facts.name != name:
@@ -134,7 +134,7 @@ def _signed(tables: WritableClusterTables, time: int, node_id: str, public: byte
 
 
 def _recorded(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Note that a node has recorded the destruction durably."""
+    """Record a node's report that it has durably stored the destruction."""
     decided = _decided(tables, node_id)
     if node_id not in decided.recorded:
         tables.put(FACTS, b"destroyed", replace(decided, recorded=sorted([*decided.recorded, node_id])).pack())
@@ -142,7 +142,7 @@ def _recorded(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 
 
 def _decided(tables: WritableClusterTables, node_id: str) -> Destruction:
-    """Return the decision to destroy the cluster. Raises `Rejected` if there is none, or if the node is no member."""
+    """Return the decision to destroy the cluster. Raises `Rejected` if there is none or the node is not a member."""
     decided = tables.destruction()
     if decided is None:
         raise rejected("out-of-order", "the cluster is not being destroyed", subject=node_id)

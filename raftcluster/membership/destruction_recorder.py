@@ -1,4 +1,4 @@
-"""Records on one node that its cluster is destroyed. These are steps 1 and 2 of the teardown that `cleanup` lists."""
+"""Records on one node that its cluster has been destroyed: steps 1 and 2 of the teardown described in `cleanup`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftcluster.storage.directory import (
 
 
 class DestructionRecorder:
-    """Signs and keeps the tombstone, and marks the data directory. It runs on the reconciler's thread."""
+    """Signs and archives the tombstone, and marks the data directory. Runs on the reconciler's thread."""
 
     def __init__(
         self,
@@ -34,10 +34,10 @@ class DestructionRecorder:
         sync: Callable[[], object] = lambda: None,
         software: str = "",
     ) -> None:
-        """`sync` flushes the system's log.
+        """Set up the recorder. `sync` flushes the system log.
 
-        `software` is the prefix of the software that `push` has installed for this node, which is removed as well. It
-        is empty if there is none.
+        `software` is the prefix under which `push` installed software for this node, or "" if there is none. That
+        software is removed as well.
         """
         self._directory = directory
         self._keystore = keystore
@@ -48,7 +48,7 @@ class DestructionRecorder:
         self._recorded = False
 
     def local(self, view: ClusterView) -> dict[str, Any]:
-        """Return the fields of `actions.NodeState` that are about the destruction."""
+        """Return the fields of `actions.NodeState` that concern the destruction."""
         if view.destruction is None or view.head is None or view.facts is None:
             return {}
         manifest = view.head.content()
@@ -64,20 +64,20 @@ class DestructionRecorder:
         }
 
     def signing(self, view: ClusterView) -> Value:
-        """Return the command with this node's signature of the tombstone."""
+        """Return the command that carries this node's signature of the tombstone."""
         assert view.head is not None
         key = self._keystore.identity(view.head.content().generation).key
         return ["signed", self._node_id, *signature(key, DestructionStatement.of_view(view).pack())]
 
     def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
-        """Take step 1, with a tombstone that is made from the cluster's tables. Raises `OSError`."""
+        """Perform teardown step 1 with a tombstone built from the cluster's tables. Raises `OSError`."""
         assert view.destruction is not None
         self._record(Tombstone(DestructionStatement.of_view(view).pack(), view.destruction.signatures, links))
 
     def verify(self, data: bytes) -> DestructionStatement:
-        """Return the statement of a received tombstone, if it proves that this node's cluster was destroyed.
+        """Verify that a received tombstone proves the destruction of this node's cluster, and return its statement.
 
-        Any thread may call this. Raises `Rejected` or `FrameError`.
+        May be called from any thread. Raises `Rejected` or `FrameError`.
         """
         known = self._keystore.chain()
         if not known:
@@ -85,7 +85,7 @@ class DestructionRecorder:
         return Tombstone.unpack(data).verify(known[-1], self._keystore.cluster_id)
 
     def accept(self, data: bytes, source: str) -> DestructionStatement:
-        """Take step 1, with a received tombstone. Raises the errors of `verify`, and `OSError`."""
+        """Perform teardown step 1 with a received tombstone. Raises the same errors as `verify`, and `OSError`."""
         statement = self.verify(data)
         if not Archive(archive(self._directory.path)).holds(statement.cluster_id, statement.event_id):
             self._recorder.write("tombstone-accepted", event_id=statement.event_id, source=source)
@@ -93,7 +93,7 @@ class DestructionRecorder:
         return statement
 
     def mark(self, event_id: str, keep_software: bool, unheard: Sequence[str] = ()) -> None:
-        """Take step 2. `unheard` has the names of the members that have not reported step 1."""
+        """Mark the data directory (teardown step 2). `unheard` names the members that have not reported step 1."""
         if unheard:
             self._recorder.note("members-not-heard", event_id=event_id, members=[*unheard])
         failpoints.reach("destroy.mark.before")

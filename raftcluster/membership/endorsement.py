@@ -1,7 +1,7 @@
-"""Verifies a minted generation, or an amendment, before this node trusts and signs it.
+"""Verification of a minted generation or an amendment before this node trusts and signs it.
 
-This runs on the reconciler's thread. It raises `Rejected` with the code `bad-generation` when the tables contradict
-themselves, which no leader of this version causes.
+These functions run on the reconciler's thread. They raise `Rejected` with the code `bad-generation` if the tables are
+inconsistent, which no leader of this version can cause.
 """
 
 from __future__ import annotations
@@ -26,14 +26,15 @@ from raftcluster.transport.certificates import (
 
 
 def manifest(view: ClusterView, requests: Mapping[str, bytes]) -> bytes:
-    """Return the manifest that the root of the pending generation has to sign, if it certifies these requests."""
+    """Return the manifest that the pending generation's root must sign if it certifies `requests`."""
     return _expected(view, {node_id: request_fingerprint(pem) for node_id, pem in requests.items()}).pack()
 
 
 def endorse_generation(view: ClusterView, node_id: str, keystore: Keystore) -> list[Value]:
     """Verify the pending generation, and return this node's endorsement as [public key, signature].
 
-    The list is empty if this node is no voter of the previous manifest, or if a majority has endorsed already.
+    The list is empty if this node is not a voter in the previous manifest, or if a majority has already endorsed the
+    generation.
     """
     pending = view.pending
     assert pending is not None and view.active is not None and view.head is not None, "there is a generation to trust"
@@ -86,11 +87,11 @@ def _verify(view: ClusterView, pending: Generation) -> None:
 
 
 def _expected(view: ClusterView, pins: Mapping[str, bytes]) -> Manifest:
-    """Return the manifest that the pending generation must have, if its certificates have these pins."""
+    """Return the manifest that the pending generation must have if its certificates have the given pins."""
     assert view.facts is not None and view.head is not None and view.pending is not None
     pending = view.pending
     if pending.phase not in ("collect", "trust"):
-        # A majority has endorsed it, and it is in the chain.
+        # A majority has endorsed the manifest, and it is already in the chain.
         return Manifest.read(pending.manifest)
     # Voters that were removed after the minting still count for the manifest.
     named = Manifest.read(pending.manifest).voters if pending.phase == "trust" else {}

@@ -1,19 +1,19 @@
-"""Features: gates for changes of what is replicated.
+"""Feature gates for changes to what is replicated.
 
-During a rolling upgrade members run two versions, and all of them apply the same log. A command that the older version
-rejects or applies differently would make their tables diverge. So a new command belongs to a *feature*, and is proposed
-only once every member supports that:
+During a rolling upgrade, the members run two different versions but apply the same log. A command that the older
+version rejects or applies differently would make their tables diverge. A new command therefore belongs to a *feature*,
+and is proposed only once every member supports that feature:
 
-1. The new version names the feature among those that it supports: in the `FeatureTable` of a state machine, or in
-   the argument `features` of `Node.open` in an embedding product.
-2. Each member reports the features that its program supports, with the command `report`.
-3. The entry with which the last member reports a feature enables it. From then on its commands may be proposed.
-4. An enabled feature stays enabled. A program that does not support it can neither join nor start, and stops if it is
-   running.
+1. The new version declares that it supports the feature, either in a state machine's `FeatureTable` or, for an
+   application, in the `features` argument of `Node.open`.
+2. Each member reports the features that its application supports, using the `report` command.
+3. The log entry in which the last member reports a feature enables it. From then on its commands may be proposed.
+4. An enabled feature stays enabled. An application that does not support it can neither join nor start, and stops if it
+   is running.
 
-The library's own features, whose names begin with `raftcluster.`, are reported only after `Members.enable_feature` has
-requested them, so that a cluster that does not use them can still return to the older version. A caller in the library
-therefore calls `enable_feature` and then proposes. Those that their table lists as `by_default` need no request.
+The library's own features, whose names start with `raftcluster.`, are reported only after `Members.enable_feature`
+requests them, so that a cluster that does not use them can still be downgraded. Library code therefore calls
+`enable_feature` before it proposes. Features that their table lists as `by_default` need no request.
 
     facts    "features" -> {node id: [names]}    "enabled" -> [names], both sorted
 """
@@ -33,13 +33,13 @@ from raftcluster.membership.tables import FACTS, ClusterView, WritableClusterTab
 ON_REQUEST: Final = "raftcluster."
 """Features with this prefix are reported only on request."""
 ASSUMED: Final = "assumed_features"
-"""This key of node.json lists the program's own features in a backup that was restored without `features`.
+"""Key in node.json that lists the application's own features from a backup that was restored without `features`.
 
-Programs written for the earliest build of 0.1 name no features for a restored cluster. So they are assumed to support
-these, with an alarm, until a program names its features.
+Applications written for the earliest build of 0.1 declare no features for a restored cluster. They are assumed to
+support the listed ones, with an alarm, until an application declares its features.
 """
 MAX_FEATURES: Final = 64
-"""One program supports at most so many features."""
+"""Maximum number of features that one application may support."""
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 
 
@@ -50,11 +50,11 @@ class Feature:
     name: str
     enabled: bool
     missing: Sequence[str]
-    """Names of the members that have not reported it."""
+    """Names of the members that have not reported the feature."""
 
 
 def checked(names: Collection[Value]) -> list[str]:
-    """Return the names, sorted and without duplicates. Raises `Rejected` for invalid ones."""
+    """Validate feature names and return them sorted and deduplicated. Raises `Rejected` if any is invalid."""
     if isinstance(names, str) or not all(isinstance(name, str) and _NAME.fullmatch(name) for name in names):
         raise Rejected(
             "a feature's name has lower case letters, digits, dots, dashes and underscores, 63 at most",
@@ -66,7 +66,7 @@ def checked(names: Collection[Value]) -> list[str]:
 
 
 def report(tables: WritableClusterTables, node_id: str, names: Collection[Value]) -> list[str]:
-    """Store the features that a member supports. Returns those that this enables."""
+    """Store the features that a member supports, and return those that become enabled as a result."""
     return store_reports(tables, {**tables.reported(), node_id: checked(names)})
 
 
@@ -86,27 +86,28 @@ def store_reports(tables: WritableClusterTables, reports: Mapping[str, Sequence[
 
 
 def reportable(view: ClusterView, supported: Collection[str], by_default: Collection[str] = ()) -> list[str]:
-    """Return the features that a member with this program reports now.
+    """Return the features that a member should report now, given the features that its application supports.
 
-    These are all that it supports, except those of the library that are neither requested nor enabled `by_default`.
+    That is all of `supported`, except library features that are neither requested nor enabled `by_default`.
     """
 
     def is_migrating(names: Collection[str]) -> bool:
         return any(migration.is_migration(name) and name not in view.enabled for name in names)
 
-    # Each member asks for pins only for a migration of its own. So the way back to release 0.4 lasts until the switch.
+    # A member requests the pins feature only for a migration of its own. That keeps a downgrade to release 0.4 possible
+    # until the switch.
     pins = {migration.PINS_FEATURE}
     requested = set(by_default)
     if not is_migrating(supported):
         requested -= pins
-    # What one member has reported counts as requested for all.
+    # A feature that one member has reported counts as requested for all members.
     for names in view.reported.values():
         if is_migrating(names):
             requested |= set(names) - pins
         else:
             requested |= set(names)
     requested.update(view.enabled)
-    requested.update(filter(migration.is_migration, supported))  # The embedder has asked for these.
+    requested.update(filter(migration.is_migration, supported))  # The application has asked for these.
     return [name for name in supported if name in requested or not name.startswith(ON_REQUEST)]
 
 
@@ -120,7 +121,7 @@ def listed(view: ClusterView) -> list[Feature]:
     for name in sorted(names):
         is_enabled = name in view.enabled
         if is_enabled and migration.is_migration(name):
-            # A later program has a migration's result instead of the migration, so no member lacks a finished one.
+            # Later application versions have a migration's result instead, so no member lacks a finished migration.
             missing = []
         else:
             missing = [member.name for member in members if name not in view.reported.get(member.node_id, ())]
@@ -129,9 +130,9 @@ def listed(view: ClusterView) -> list[Feature]:
 
 
 def lacking(enabled: Collection[str], supported: Collection[str]) -> str:
-    """Return the reason to refuse a program that supports only these features, or "" if there is none."""
-    # A later program has a migration's result instead of the migration. Its state machines are checked by their
-    # schemas.
+    """Return the reason to refuse an application that supports only the `supported` features, or "" if none."""
+    # Later application versions have a migration's result instead of the migration. Their state machines are checked by
+    # schema.
     needed = {migration.FEATURE if migration.is_migration(name) else name for name in enabled}
     missing = sorted(needed - set(supported))
     if not missing:
@@ -140,7 +141,7 @@ def lacking(enabled: Collection[str], supported: Collection[str]) -> str:
 
 
 def check_understood(enabled: Collection[str], supported: Collection[str], subject: str) -> None:
-    """Raise `DataVersion` when the cluster has enabled a feature that this program does not support."""
+    """Raise `DataVersion` if the cluster has enabled a feature that this application does not support."""
     text = lacking(enabled, supported)
     if text:
         raise DataVersion(text, subject=subject, remedy="install the version that the other nodes run")

@@ -1,27 +1,27 @@
-"""Replicated commands that replace the members' certificates while the cluster goes on working.
+"""Replicated commands that rotate the members' certificates without interrupting the cluster.
 
-A *generation* is one root certificate, and one certificate for each member. The root's key is destroyed once these are
-signed, so no certificate can be added later. A host that joins therefore needs a new generation, as a renewal does.
+A *generation* is one root certificate plus one certificate for each member. The root's key is destroyed once these are
+signed, so no certificate can be added later. A joining host therefore needs a new generation, just as a renewal does.
 
-The first generation comes with the command `genesis`. Every later one takes these steps:
+The `genesis` command creates the first generation. Every later one goes through these steps:
 
-1. `begin` (a host joins), `return` (a member is readmitted) or `rotate` (a renewal) starts it in the phase *collect*.
-   Each member sends a certificate request with `csr`. Until the next step, `abort` or `overdue` can give it up.
-2. The leader *mints* it, which means to create the root and to sign the certificates. `minted` stores these, and opens
-   the phase *trust*.
-3. Each member adds the new root to those that it trusts, and reports that with `trusted`. The voters also *endorse* the
+1. `begin` (a host joins), `return` (a member is readmitted) or `rotate` (a renewal) starts it in the *collect* phase.
+   Each member sends a certificate request with `csr`. Until the next step, `abort` or `overdue` can cancel it.
+2. The leader *mints* it: it creates the root and signs the certificates. `minted` stores them and starts the *trust*
+   phase.
+3. Each member adds the new root to its trusted roots, and reports that with `trusted`. The voters also *endorse* the
    generation: they sign its manifest, so that a node that was down can verify the new root later (see `manifests`).
-4. The phase *switch* opens when a majority has endorsed it, and all members trust it or the leader has stopped waiting
-   (`switch`). Each member now presents its new certificate, and reports that with `switched`.
-5. `retire` puts the generation in force, and retires the one before it. A member that has not switched is *asleep* from
-   then on. It reports `awake` if it has a certificate of that generation, and needs `return` if it has none.
+4. The *switch* phase starts once a majority has endorsed it, and either all members trust it or the leader has stopped
+   waiting (`switch`). Each member now presents its new certificate, and reports that with `switched`.
+5. `retire` puts the generation in force and retires the previous one. A member that has not switched is *asleep* from
+   then on. It reports `awake` if it has a certificate from that generation, and needs `return` if it has none.
 
-Trusting comes before presenting so that the members can link at every moment in between.
+Members trust the new root before anyone presents it, so that they can link at every point of the rotation.
 
-Everything here runs inside `apply`, so it only checks and records what the nodes have done. `decisions` says when a
-node proposes each command, and `machine` lists the rules. A command's handler gets the tables, the cluster time in
-milliseconds, and the command's arguments. A *pin* is the fingerprint of a key with which a member may link. A `txid` is
-a label that the proposer gives to a generation, and that becomes part of its manifest.
+Everything here runs inside `apply`, so it only validates and records what the nodes have done. `decisions` determines
+when a node proposes each command, and `machine` lists the rules. A command's handler receives the tables, the cluster
+time in milliseconds, and the command's arguments. A *pin* is the fingerprint of a key with which a member may link. A
+`txid` is a label that the proposer gives to a generation, and that becomes part of its manifest.
 """
 
 from __future__ import annotations
@@ -56,18 +56,18 @@ from raftcluster.membership.tables import (
 V = TypeVar("V")
 
 COLLECT_TIMEOUT_MS: Final = 10_000
-"""A member that has sent no certificate request after this time counts as down.
+"""Timeout for certificate requests. A member that has not sent one by then counts as down.
 
 Members that are up send theirs within a fraction of a second.
 """
 TRUST_TIMEOUT_MS: Final = 5_000
-"""The leader waits this long for all members to trust a generation. Then a majority of endorsements is enough."""
+"""How long the leader waits for all members to trust a generation. After that, a majority of endorsements suffices."""
 SWITCH_TIMEOUT_MS: Final = 5_000
-"""The leader switches last, but waits no longer than this for the others."""
+"""How long the leader, which switches last, waits for the other members to switch."""
 RETIRE_TIMEOUT_MS: Final = 10_000
-"""After this time in the phase `switch`, a generation comes into force if a majority of the voters presents it."""
+"""Timeout of the `switch` phase. After it, a generation comes into force once a majority of the voters presents it."""
 MAX_ASLEEP_MS: Final = 7 * 86_400_000
-"""A member that has missed generations may be readmitted with its last key for this long. Then it needs a token."""
+"""How long a member that missed generations can be readmitted with its last key. After that, it needs a token."""
 
 
 # ---- the first generation
@@ -78,7 +78,7 @@ def _genesis(
 ) -> Value:
     """Store the cluster's facts, its founder and its first generation, and return the cluster's id.
 
-    This is the first command of every cluster. It may be repeated with the same facts.
+    This is the first command of every cluster. Repeating it with the same facts has no effect.
     """
     new_facts = ClusterFacts.of(facts)
     stored_facts = tables.facts()
@@ -102,7 +102,7 @@ def _genesis(
         Member(node_id, name, host, port, role="voter", pins=[pin], generation=number, product=product, joined_at=time)
     )
 
-    # The chain of manifests begins here. Its first link has no predecessor, and so no voter endorses it.
+    # The manifest chain starts here. Its first link has no predecessor, so no voter endorses it.
     first_manifest = Manifest(
         MANIFEST, new_facts.cluster_id, number, sequence=1, txid="genesis", previous=b"", voters={node_id: pin}
     )
@@ -111,7 +111,7 @@ def _genesis(
     tables.put_link(1, ManifestLink(manifest, root, signature, endorsements={}))
     tables.put_number("sequence", 1)
 
-    # The founder has no other member to wait for, so its generation has passed all phases at once.
+    # The founder has no other member to wait for, so its generation passes through all phases immediately.
     tables.put_generation(
         Generation(
             number,
@@ -134,7 +134,7 @@ def _genesis(
     return new_facts.cluster_id
 
 
-# ---- step 1: a generation begins, and collects certificate requests
+# ---- step 1: start a generation and collect certificate requests
 
 
 def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Value]) -> Value:
@@ -152,8 +152,8 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
 
     token = _check_invited(tables, token_id, name)
     if token.used_by == request_hash:
-        # A joiner repeats its request after a crash or a lost answer. It is admitted already, so this holds even if
-        # its token has expired since.
+        # A joiner retries its request after a crash or a lost answer. It is already admitted, so the retry succeeds
+        # even if its token has since expired.
         return _admitted_generation(tables, node_id, name, host, port)
     _check_token_usable(token, time)
 
@@ -184,7 +184,7 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
 
 
 def _check_invited(tables: ClusterTables, token_id: str, name: str) -> Invitation:
-    """Return the invitation with this token. Raises `Rejected` if there is none, or if it is for another name."""
+    """Return the invitation for `token_id`. Raises `Rejected` if there is none, or if it is for a different name."""
     token = tables.invitation(token_id)
     if token is None:
         raise rejected(
@@ -219,17 +219,17 @@ def _check_token_usable(token: Invitation, time: int) -> None:
 
 
 def _admit(tables: WritableClusterTables, time: int, txid: str, node_id: str, token_id: str, request: bytes) -> int:
-    """Add a joiner to the generation that is collecting requests, or to a new one, and return its number.
+    """Add a joiner to the generation that is collecting requests, or to a new one, and return the generation's number.
 
-    `token_id` is empty for a member that is readmitted.
+    `token_id` is empty for a member that is being readmitted.
     """
     pending = tables.pending()
     if pending is None:
         pending = start_generation(tables, time, txid, patient=True)
     elif pending.phase != "collect":
         raise busy(pending)
-    # A node that is readmitted may be listed already, since an observer takes part even while it is asleep. From now
-    # on it is listed only as a joiner.
+    # A node being readmitted may already be listed, since an observer takes part even while it is asleep. From here on
+    # it is listed only as a joiner.
     pending = replace(
         pending,
         members=_ids_without(pending.members, node_id),
@@ -242,9 +242,9 @@ def _admit(tables: WritableClusterTables, time: int, txid: str, node_id: str, to
 
 
 def _admitted_generation(tables: WritableClusterTables, node_id: str, name: str, host: str, port: int) -> int:
-    """Answer a repeated `begin` with the number of the generation that admits the joiner.
+    """Answer a retried `begin` with the number of the generation that admits the joiner.
 
-    The joiner's address may have changed since its first request. The new one is stored then.
+    If the joiner's address has changed since its first request, store the new one.
     """
     member = tables.check_member(node_id)
     if member.name != name:
@@ -257,9 +257,10 @@ def _admitted_generation(tables: WritableClusterTables, node_id: str, name: str,
 
 
 def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, pin: bytes, request: bytes) -> Value:
-    """Readmit a member that has missed a generation, and return the number of the one that will have its certificate.
+    """Readmit a member that missed a generation, and return the number of the generation that will certify it.
 
-    The member needs no token, because it has proved that it has one of its former keys. `pin` is that key's.
+    The member needs no token, because it has proved that it holds one of its former keys. `pin` is that key's
+    fingerprint.
     """
     member = tables.check_member(node_id)
     if pin not in member.pins:
@@ -272,7 +273,7 @@ def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, p
         tables.put_standing(node_id, request)
 
     if pending is not None and node_id in pending.joiners:
-        # The member asks again. Its newest request counts, unless the certificates are signed already.
+        # This is a retry. The newest request wins, unless the certificates are already signed.
         if pending.phase == "collect" and pending.requests.get(node_id) != request:
             tables.put_generation(replace(pending, requests=_with_entry(pending.requests, node_id, request)))
         return pending.number
@@ -286,7 +287,7 @@ def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, p
         )
     check_key_accepted(member, time)
     number = _admit(tables, time, txid, node_id, "", request)
-    # Another member that is down must not keep this one out, so the generation goes on without those that are late.
+    # Another member that is down must not keep this one out, so the generation proceeds without late members.
     pending = tables.check_pending(number)
     tables.put_generation(replace(pending, patient=False))
     return number
@@ -309,9 +310,9 @@ def _has_slept_too_long(member: Member, time: int) -> bool:
 
 
 def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[Value], patient: bool) -> Value:
-    """Begin a generation that renews the certificates, and return its number.
+    """Start a generation that renews the certificates, and return its number.
 
-    `excluded` has the ids of the members that do not take part. `start_generation` explains `patient`.
+    `excluded` lists the ids of members to leave out. See `start_generation` for `patient`.
     """
     excluded_ids = set()
     for node_id in expect(excluded, (str,) * len(excluded)):
@@ -328,15 +329,15 @@ def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[
 
 
 def start_generation(tables: WritableClusterTables, time: int, txid: str, *, patient: bool) -> Generation:
-    """Return a new generation in the phase `collect`. It is noted as the pending one, but the caller must store it.
+    """Return a new generation in the `collect` phase. It is registered as pending, but the caller must store it.
 
-    The voters and learners take part if they have a certificate and are awake, and the observers if they have a
-    standing request. If a request is missing at the deadline, a `patient` generation is aborted. Any other goes on
+    Voters and learners take part if they have a certificate and are awake, and observers if they have a standing
+    request. If a request is still missing at the deadline, a `patient` generation is aborted, and any other proceeds
     without that member.
 
     Raises `Rejected` if too few members take part to endorse the generation, since it would then wait forever.
     """
-    # Both numbers only grow, so those of an aborted generation are never used again.
+    # Both counters only increase, so the numbers of an aborted generation are never reused.
     number = tables.read_number("last") + 1
     sequence = tables.read_number("sequence") + 1
 
@@ -357,7 +358,7 @@ def start_generation(tables: WritableClusterTables, time: int, txid: str, *, pat
     # An amendment would change the chain under this generation, whose own manifest brings the voters up to date.
     tables.delete(FACTS, b"amendment")
 
-    # A generation does not wait for an observer, so its request is there from the beginning.
+    # A generation never waits for an observer, so observers' requests are included from the start.
     observer_requests = standing_requests(tables, time)
     return Generation(
         number,
@@ -372,7 +373,7 @@ def start_generation(tables: WritableClusterTables, time: int, txid: str, *, pat
 
 
 def _forget_old_generations(tables: WritableClusterTables, newest: int) -> None:
-    """Delete the generations that are more than `MAX_OLD_GENERATIONS` before the number `newest`."""
+    """Delete the generations that are more than `MAX_OLD_GENERATIONS` older than generation `newest`."""
     active = tables.active()
     oldest_kept = max(0, newest - MAX_OLD_GENERATIONS)
     for key, _ in tables.scan(GENERATION, stop=oldest_kept.to_bytes(4, "big"), limit=MAX_OLD_GENERATIONS):
@@ -383,22 +384,22 @@ def _forget_old_generations(tables: WritableClusterTables, newest: int) -> None:
 
 
 def standing_requests(tables: ClusterTables, time: int) -> dict[str, bytes]:
-    """Return the standing requests of the observers, except of those that have been asleep for `MAX_ASLEEP_MS`."""
+    """Return the observers' standing requests, omitting observers asleep for longer than `MAX_ASLEEP_MS`."""
     observers = [member for member in tables.live_members() if member.role == "observer"]
     accepted_ids = {observer.node_id for observer in observers if not _has_slept_too_long(observer, time)}
     return {node_id: request for node_id, request in tables.standing().items() if node_id in accepted_ids}
 
 
 def exclude(tables: ClusterTables, generation: Generation, node_ids: Sequence[str]) -> Generation:
-    """Return the generation without these members, which then get no certificate of it.
+    """Return a copy of the generation without the given members, which then get no certificate in it.
 
-    Raises `Rejected` if the others are no quorum, or are too few to endorse it.
+    Raises `Rejected` if the remaining members are not a quorum, or are too few to endorse the generation.
     """
     live = {member.node_id: member for member in tables.live_members()}
     remaining = _ids_without(generation.members, *node_ids)
 
-    # Two majorities are needed: one of the present voters, and one of the voters that the newest manifest names.
-    # A member that is leaving does not count for the first, but still endorses.
+    # Two majorities are needed: one of the current voters, and one of the voters that the newest manifest names. A
+    # leaving member does not count toward the first, but still endorses.
     voters = [node_id for node_id in live if live[node_id].role == "voter" and node_id not in generation.leaving]
     remaining_voters = [node_id for node_id in remaining if live[node_id].role == "voter"]
     has_quorum = len(remaining_voters) >= majority(len(voters))
@@ -421,7 +422,7 @@ def exclude(tables: ClusterTables, generation: Generation, node_ids: Sequence[st
 
 
 def endorsement_needed(asleep: Sequence[Member]) -> Rejected:
-    """Return the error which says that the next manifest cannot be endorsed while these members are asleep."""
+    """Return the error for a manifest that cannot be endorsed while the given members are asleep."""
     names = ", ".join(member.name for member in asleep)
     return rejected(
         "endorsement-needed",
@@ -432,7 +433,7 @@ def endorsement_needed(asleep: Sequence[Member]) -> Rejected:
 
 
 def busy(pending: Generation) -> Rejected:
-    """Return the error for a change that has to wait until this generation is in force."""
+    """Return the error for a change that must wait until the `pending` generation is in force."""
     return rejected(
         "generation-under-way",
         f"generation {pending.number} is in phase {pending.phase}: one at a time",
@@ -444,7 +445,7 @@ def busy(pending: Generation) -> Rejected:
 def _csr(tables: WritableClusterTables, time: int, number: int, node_id: str, request: bytes) -> Value:
     """Store a member's certificate signing request (CSR). The member may replace it until the generation is minted."""
     pending = tables.check_pending(number)
-    # A repeated command succeeds, also if the generation has been minted in between.
+    # A retried command succeeds even if the generation has been minted in the meantime.
     if pending.requests.get(node_id) == request:
         return None
     tables.check_member(node_id)
@@ -461,16 +462,16 @@ def _csr(tables: WritableClusterTables, time: int, number: int, node_id: str, re
 
 
 def _overdue(tables: WritableClusterTables, time: int, number: int) -> Value:
-    """End the wait for requests: exclude the members that have sent none, or abort the generation.
+    """Stop waiting for certificate requests: exclude the members that have not sent one, or abort the generation.
 
-    The leader proposes this after `COLLECT_TIMEOUT_MS`. The result is True if the generation goes on.
+    The leader proposes this after `COLLECT_TIMEOUT_MS`. Returns True if the generation continues.
     """
     pending = tables.check_pending(number)
     if pending.phase != "collect" or time - pending.begun < COLLECT_TIMEOUT_MS:
         raise rejected("out-of-order", f"generation {number} is in phase {pending.phase}, or not overdue")
     late_ids = [node_id for node_id in pending.members if node_id not in pending.requests]
     if not late_ids:
-        # The last request has reached the log just before this command.
+        # The last request reached the log just before this command.
         return True
 
     late_names = sorted(member.name for member in tables.live_members() if member.node_id in late_ids)
@@ -488,7 +489,7 @@ def _overdue(tables: WritableClusterTables, time: int, number: int) -> Value:
 
 
 def _abort(tables: WritableClusterTables, time: int, number: int, reason: str) -> Value:
-    """Abort a generation that is not minted yet."""
+    """Abort a generation that has not been minted yet."""
     pending = tables.check_pending(number)
     if pending.phase != "collect":
         raise rejected(
@@ -503,27 +504,27 @@ def _abort(tables: WritableClusterTables, time: int, number: int, reason: str) -
 def abort_generation(tables: WritableClusterTables, time: int, pending: Generation, reason: str) -> None:
     """Abort the pending generation. The hosts that were to join with it may use their tokens again."""
     for node_id, token_id in pending.joiners.items():
-        # A joiner without a token was to be readmitted. It stays a member, and stays asleep.
+        # A joiner without a token was being readmitted. It remains a member, and stays asleep.
         token = tables.invitation(token_id) if token_id else None
         if token is not None:
             tables.put_invitation(replace(token, used_by=None))
             # The row is deleted rather than marked as removed, because `begin` refuses every id that has a row.
             tables.delete(MEMBERS, node_id.encode())
     tables.put_generation(replace(pending, phase="aborted", requests={}, reason=reason[:1000]))
-    # The leader pauses from this time on, before it begins a renewal by itself.
+    # The leader's pause before its next automatic renewal is measured from this time.
     tables.put_number("aborted", time)
     tables.delete(FACTS, b"pending")
 
 
-# ---- step 2: the leader has minted it
+# ---- step 2: the leader mints the generation
 
 
 def expected_manifest(
     facts: ClusterFacts, head: ManifestLink, live: Iterable[Member], generation: Generation, pins: Mapping[str, bytes]
 ) -> Manifest:
-    """Return the only valid manifest of this generation. It names the voters that get a certificate.
+    """Return the only valid manifest for `generation`. It names the voters that get a certificate.
 
-    `head` is the newest link of the chain. `pins` has the pin of each new certificate, by node id.
+    `head` is the newest link of the chain. `pins` maps each node id to the pin of its new certificate.
     """
     voters = {}
     for member in live:
@@ -549,9 +550,9 @@ def _minted(
     signature: bytes,
     issued: dict[str, Value],
 ) -> Value:
-    """Store the root and the certificates that the leader has minted, and open the phase `trust`.
+    """Store the root and the certificates that the leader minted, and start the `trust` phase.
 
-    `signature` is the root's signature of the manifest. `issued` has [request, certificate, pin] for each node id.
+    `signature` is the root's signature of the manifest. `issued` maps each node id to [request, certificate, pin].
     """
     pending = tables.check_pending(number)
     # A new leader may have minted the same generation again. Only the first root that reaches the log counts.
@@ -585,12 +586,12 @@ def _minted(
     if manifest != expected_manifest(facts, head, live.values(), pending, pins).pack():
         raise rejected("other-manifest", f"the manifest is not the one of generation {number}", subject=str(number))
 
-    # A member may link with its former key or its new one, so that each can switch in its own time.
+    # A member may link with either its old key or its new one, so that members can switch independently.
     for node_id, pin in pins.items():
         member = live[node_id]
         tables.put_member(replace(member, pins=[*member.pins[-1:], pin], generation=number))
-    # An excluded voter will have no links, so its vote would only count as missing. Once it is a learner and has no
-    # certificate, the leader takes that vote away (see `promotion`).
+    # An excluded voter will have no links, so it would only count as a missing vote. Once it is a learner without a
+    # certificate, the leader removes its vote (see `promotion`).
     for node_id in pending.excluded:
         if node_id in live and live[node_id].role == "voter":
             tables.put_member(replace(live[node_id], role="learner"))
@@ -616,7 +617,7 @@ def _minted(
 
 
 def _trusted(tables: WritableClusterTables, time: int, number: int, node_id: str, endorsement: list[Value]) -> Value:
-    """Note that a member trusts the new root, and store its endorsement.
+    """Record that a member trusts the new root, and store its endorsement.
 
     `endorsement` is [public key, signature] if the previous manifest names the member as a voter, and empty otherwise.
     """
@@ -632,7 +633,7 @@ def _trusted(tables: WritableClusterTables, time: int, number: int, node_id: str
             f"generation {number} is in phase {pending.phase}: there is nothing to trust",
             subject=node_id,
         )
-    # In the phase `switch` the manifest is in the chain already, so a late endorsement is not needed.
+    # In the `switch` phase the manifest is already in the chain, so a late endorsement is not needed.
     if pending.phase == "trust":
         check_endorsement(tables.chain_voters(), node_id, endorsement)
         if endorsement:
@@ -645,15 +646,15 @@ def _trusted(tables: WritableClusterTables, time: int, number: int, node_id: str
 
 
 def awaited_members(tables: ClusterTables, generation: Generation) -> set[str]:
-    """Return the members that a generation waits for: all that take part, except for the observers."""
+    """Return the members that a generation waits for: all participants except observers."""
     return set(generation.members) - tables.observers()
 
 
 def advance(tables: WritableClusterTables, time: int, pending: Generation) -> None:
-    """Store the generation, and enter the phase `switch` once all members trust it and a majority has endorsed it.
+    """Store the generation, and enter the `switch` phase once all members trust it and a majority has endorsed it.
 
-    If a member is leaving with this generation, only the command `switch` enters that phase. The member is removed at
-    that moment and must not lead then, and a leader that is leaving never proposes the command.
+    If a member is leaving with this generation, only the `switch` command enters that phase. The member is removed at
+    that moment and must not be the leader then, and a leaving leader never proposes the command.
     """
     if (
         pending.phase == "trust"
@@ -670,7 +671,7 @@ def advance(tables: WritableClusterTables, time: int, pending: Generation) -> No
 
 
 def _switch(tables: WritableClusterTables, time: int, number: int) -> Value:
-    """Enter the phase `switch` with a majority of endorsements, without waiting for members that are down."""
+    """Enter the `switch` phase on a majority of endorsements, without waiting for members that are down."""
     pending = tables.check_pending(number)
     if pending.phase == "switch":
         return None
@@ -683,10 +684,10 @@ def _switch(tables: WritableClusterTables, time: int, number: int) -> Value:
 
 
 def enter_switch(tables: WritableClusterTables, time: int, pending: Generation) -> None:
-    """Append the endorsed manifest to the chain, and open the phase `switch`."""
+    """Append the endorsed manifest to the chain, and start the `switch` phase."""
     link = ManifestLink(pending.manifest, pending.root, pending.signature, dict(pending.endorsements))
     tables.put_link(pending.sequence, link)
-    # The members that are leaving have stayed only because the manifest needed their endorsements (see `removal`).
+    # Leaving members were kept only because the manifest needed their endorsements (see `removal`).
     for node_id in pending.leaving:
         member = tables.members().get(node_id)
         if member is not None and member.role != "removed":
@@ -695,7 +696,7 @@ def enter_switch(tables: WritableClusterTables, time: int, pending: Generation) 
 
 
 def _switched(tables: WritableClusterTables, time: int, number: int, node_id: str) -> Value:
-    """Note that a member presents its certificate of the pending generation."""
+    """Record that a member now presents its certificate from the pending generation."""
     pending = tables.check_pending(number)
     if node_id in pending.switched:
         return None
@@ -710,14 +711,14 @@ def _switched(tables: WritableClusterTables, time: int, number: int, node_id: st
     return None
 
 
-# ---- step 5: it comes into force
+# ---- step 5: the generation comes into force
 
 
 def _retire(tables: WritableClusterTables, time: int, number: int) -> Value:
-    """Put the pending generation in force, and retire the one before it. Members that have not switched fall asleep."""
+    """Put the pending generation in force and retire the previous one. Members that have not switched fall asleep."""
     previous = tables.active()
     if previous is not None and previous.number == number:
-        # The command is repeated, and the generation is in force already.
+        # A retried command: the generation is already in force.
         return None
     pending = tables.check_pending(number)
     live = tables.live_members()
@@ -747,38 +748,38 @@ def _retire(tables: WritableClusterTables, time: int, number: int) -> Value:
 
 
 def _after_retirement(member: Member, generation: Generation, time: int) -> Member:
-    """Return the member's row as it is once this generation has come into force."""
+    """Return the member's row as it must be once `generation` is in force."""
     newest_pin_only = list(member.pins[-1:])
     if member.node_id in generation.switched:
         return replace(member, pins=newest_pin_only, asleep_since=0)
-    # A member that was asleep before keeps that time, so that `MAX_ASLEEP_MS` counts from its first missed generation.
+    # A member that was already asleep keeps its timestamp, so `MAX_ASLEEP_MS` counts from its first missed generation.
     asleep_since = member.asleep_since or time
     if member.node_id in generation.certificates:
-        # It has not reported that it uses its new key. So it keeps both pins, and can be readmitted with either key.
+        # The member has not reported using its new key, so it keeps both pins and can be readmitted with either key.
         return replace(member, asleep_since=asleep_since)
     return replace(member, pins=newest_pin_only, asleep_since=asleep_since)
 
 
 def _awake(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Note that a member that was asleep now presents the generation in force, so that the next one includes it."""
+    """Record that a member that was asleep now presents the generation in force, so that the next one includes it."""
     member = tables.check_member(node_id)
     active = tables.active()
     if active is None or node_id not in active.certificates:
         raise rejected(
             "no-certificate", f"{member.name} has no certificate of the generation in force", subject=node_id
         )
-    # A slow observer may report this when the next generation is minted. It needs the keys of both then.
+    # A slow observer may report this after the next generation has been minted. It then needs the keys of both.
     needs_both_keys = member.role == "observer" and member.generation > active.number
     pins = member.pins if needs_both_keys else member.pins[-1:]
     tables.put_member(replace(member, pins=list(pins), asleep_since=0))
     return None
 
 
-# ---- members that are removed
+# ---- removal of members
 
 
 def without(generation: Generation, node_id: str) -> Generation:
-    """Return the generation without a member that was removed while it was pending."""
+    """Return a copy of the generation without a member that was removed while the generation was pending."""
     return replace(
         generation,
         members=_ids_without(generation.members, node_id),
@@ -789,7 +790,7 @@ def without(generation: Generation, node_id: str) -> Generation:
 
 
 def with_leaving(generation: Generation, node_id: str) -> Generation:
-    """Return the generation in which this member gets no certificate, but endorses the manifest before its removal."""
+    """Return a copy of the generation in which `node_id` gets no certificate, but endorses before it is removed."""
     return replace(
         generation,
         members=_ids_without(generation.members, node_id),
@@ -800,7 +801,7 @@ def with_leaving(generation: Generation, node_id: str) -> Generation:
 
 def remove_member(tables: WritableClusterTables, member: Member) -> None:
     """Mark a member as removed. From this entry on, none of its keys is accepted."""
-    # Only `MAX_REMOVED_MEMBERS` such rows are kept. The member that joined first makes room.
+    # Keep at most `MAX_REMOVED_MEMBERS` such rows, evicting the member that joined first.
     removed = [row for row in tables.members().values() if row.role == "removed"]
     if len(removed) >= MAX_REMOVED_MEMBERS:
         oldest = min(removed, key=lambda row: (row.joined_at, row.node_id))
@@ -808,11 +809,11 @@ def remove_member(tables: WritableClusterTables, member: Member) -> None:
     tables.put_member(replace(member, role="removed", pins=[]))
     # This member may have been the only one that lacked a feature. Storing the reports again enables that feature.
     store_reports(tables, tables.reported())
-    # A pending amendment may name this member, which could not endorse the next link any more.
+    # A pending amendment may name this member, which would no longer be able to endorse the next link.
     tables.delete(FACTS, b"amendment")
 
 
-# ---- changed copies of a generation's lists and mappings
+# ---- modified copies of a generation's lists and mappings
 
 
 def _ids_without(node_ids: Sequence[str], *unwanted: str) -> list[str]:
@@ -824,7 +825,7 @@ def _entries_without(by_node: Mapping[str, V], *unwanted: str) -> dict[str, V]:
 
 
 def _with_entry(by_node: Mapping[str, V], node_id: str, value: V) -> dict[str, V]:
-    """Return a copy with this entry. It is sorted by node id, so that equal contents are stored as equal bytes."""
+    """Return a copy of `by_node` with the entry set, sorted by node id so that equal contents pack to equal bytes."""
     entries = {**by_node, node_id: value}
     return dict(sorted(entries.items()))
 

@@ -1,14 +1,14 @@
-"""The node's keys, certificates and trusted roots on its disk.
+"""On-disk storage of the node's keys, certificates and trusted roots.
 
     certificates/<generation>/node.key      the private key: written first, never leaves the node
-    certificates/<generation>/request.pem   the certificate request, until the certificate is there
-    certificates/<generation>/root.pem      the root; alone when this node has no part in that generation
+    certificates/<generation>/request.pem   the certificate request, until the certificate arrives
+    certificates/<generation>/root.pem      the root; the only file if this node has no part in that generation
     certificates/<generation>/node.pem      written last: a folder that has it is complete
     certificates/trust.json                 a `StoredTrust`
-    certificates/chain                      the public chain of manifests, as far as this node has followed it
+    certificates/chain                      the public manifest chain, as far as this node has followed it
     certificates/endorsed                   the newest manifest that this node has endorsed
 
-Each file is replaced durably and as a whole, in this order, so nothing has to be rolled back after a crash.
+Each file is replaced atomically and durably, in this order, so nothing has to be rolled back after a crash.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from raftcluster.transport.certificates import (
 from raftcluster.transport.ports import Identity, Peer, SubjectId
 
 UNNUMBERED: Final = 0
-"""This folder has the spare key, whose generation is not known yet: of a joiner, an observer, or a returning member."""
+"""Folder for the spare key of a joiner, observer or returning member, whose generation is not known yet."""
 _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.{1,8192}?-----END [A-Z ]{0,20}PRIVATE KEY-----", re.DOTALL
 )
@@ -50,7 +50,7 @@ class StoredTrust:
     """Certificates and peers that a node starts with, until it reads newer ones from its tables."""
 
     revision: int
-    """This comes from the tables at this revision."""
+    """The revision of the tables from which this data was taken."""
     presented: int
     """The generation whose certificate is presented."""
     trusted: tuple[int, ...]
@@ -59,8 +59,9 @@ class StoredTrust:
 
 
 class Keystore:
-    """Reads and writes one node's folder `certificates`. One thread uses it at a time: the reconciler's, once that
-    runs.
+    """Reads and writes one node's `certificates` folder.
+
+    Only one thread may use it at a time. Once the reconciler is running, that is the reconciler's thread.
     """
 
     def __init__(self, directory: DataDirectory, cluster_id: str, node_id: str) -> None:
@@ -69,25 +70,25 @@ class Keystore:
         self.node_id = node_id
 
     def on_disk(self) -> set[int]:
-        """Return the generations of which there is any file."""
+        """Return the generations that have any file on disk."""
         return set(self._directory.generations()) - {UNNUMBERED}
 
     def stored(self) -> set[int]:
-        """Return the generations of which this node has its certificate and key."""
+        """Return the generations for which this node has both its certificate and its key."""
         return {number for number in self.on_disk() if exists(self._file(number, "node.pem"))}
 
     def rooted(self) -> set[int]:
-        """Return the generations of which this node has the root."""
+        """Return the generations for which this node has the root certificate."""
         return {number for number in self.on_disk() if exists(self._file(number, "root.pem"))}
 
     def keys(self) -> dict[int, bytes]:
-        """Return all intact keys by generation, the oldest first. A spare key comes last, under `UNNUMBERED`."""
+        """Return all intact keys by generation, oldest first. A spare key comes last, under `UNNUMBERED`."""
         files = {number: self._file(number, "node.key") for number in [*sorted(self.on_disk()), UNNUMBERED]}
         keys = {number: read_file(file) for number, file in files.items() if exists(file)}
         return {number: key for number, key in keys.items() if _is_key(key)}
 
     def spare(self) -> bytes:
-        """Return the request for the spare key. It is empty without such a key, or if a certificate has used it."""
+        """Return the certificate request for the spare key, or b"" if there is none or a certificate has used it."""
         file = self._file(UNNUMBERED, "request.pem")
         if not exists(file):
             return b""
@@ -99,23 +100,23 @@ class Keystore:
         return read_file(file)
 
     def forget_used_spare(self) -> None:
-        """Delete the spare key if a certificate has used it. An unused one stays: a generation may be minted for it."""
+        """Delete the spare key if a certificate has used it. Keep an unused one: a generation may be minted for it."""
         if not self.spare():
             self.forget([UNNUMBERED])
 
     def request_spare(self) -> bytes:
-        """Return the certificate request for an unused spare key, which is created if necessary."""
+        """Return the certificate request for an unused spare key, creating the key if necessary."""
         self.forget_used_spare()
         return self.request(UNNUMBERED)
 
     def requests(self) -> dict[int, bytes]:
-        """Return the certificate requests of the generations of which this node has no certificate yet."""
+        """Return this node's certificate requests for the generations in which it has no certificate yet."""
         waiting = self.on_disk() - self.stored()
         files = {number: self._file(number, "request.pem") for number in sorted(waiting)}
         return {number: read_file(file) for number, file in files.items() if exists(file)}
 
     def request(self, number: int) -> bytes:
-        """Return the certificate request for a generation. The key and the request are created if they are missing."""
+        """Return the certificate request for a generation, creating the key and the request if they are missing."""
         file = self._file(number, "request.pem")
         if not exists(file):
             key = self._file(number, "node.key")
@@ -125,10 +126,10 @@ class Keystore:
         return read_file(file)
 
     def store(self, number: int, root: bytes, certificate: bytes) -> None:
-        """Store a generation's root and certificate; the key may be any that is on the disk.
+        """Store a generation's root and this node's certificate, which may be for any key on disk.
 
-        Raises `Rejected` unless the certificate is signed by this root, for this node and generation and for one of its
-        keys.
+        Raises `Rejected` unless the certificate is signed by `root`, names this node and generation, and matches one of
+        the node's keys.
         """
         subject = verify_leaf(certificate, root, check_dates=False)
         if subject != SubjectId(self.cluster_id, number, self.node_id):
@@ -152,17 +153,17 @@ class Keystore:
         self._file(number, "request.pem").unlink(missing_ok=True)
 
     def add_root(self, number: int, root: bytes) -> None:
-        """Store the root of a generation of which this node has no certificate."""
+        """Store the root of a generation in which this node has no certificate."""
         self._write(number, "root.pem", root)
 
     def identity(self, number: int) -> Identity:
-        """Return this node's certificate and key of a generation. Raises `StorageFailed` if one is missing."""
+        """Return this node's certificate and key for a generation. Raises `StorageFailed` if either is missing."""
         certificate = self._read(number, "node.pem")
         key = self._read(number, "node.key")
         return Identity(self.cluster_id, self.node_id, number, certificate, key)
 
     def roots(self, numbers: Iterable[int]) -> list[bytes]:
-        """Return the roots of these generations (PEM)."""
+        """Return the root certificates (PEM) of the given generations."""
         return [self._read(number, "root.pem") for number in numbers]
 
     def check(self, trust: StoredTrust) -> None:
@@ -180,7 +181,7 @@ class Keystore:
                 raise damaged(self._file(number, name), error.message) from error
 
     def forget(self, numbers: Iterable[int]) -> None:
-        """Delete these generations, the keys first."""
+        """Delete the files of the given generations, keys first."""
         for number in numbers:
             folder = self._directory.certificates(number)
             for name in ("node.key", "request.pem", "node.pem", "root.pem"):
@@ -191,9 +192,9 @@ class Keystore:
                 folder.rmdir()
 
     def root_keys(self) -> list[Path]:
-        """Return the files below the data directory that hold a root's private key. There must never be any.
+        """Return the files under the data directory that contain a root's private key. There must never be any.
 
-        Any thread may call this, even while the node runs.
+        May be called from any thread, even while the node is running.
         """
         roots = []
         for number in sorted(self.rooted()):
@@ -224,15 +225,15 @@ class Keystore:
             return []
 
     def keep_chain(self, links: Sequence[ManifestLink]) -> None:
-        """Store the chain of manifests, which a node that is readmitted needs outside its tables."""
+        """Store the manifest chain in a file, because readmission needs it outside the tables."""
         self._directory.write("certificates/chain", pack([link.values() for link in links]))
 
     def endorse(self, sequence: int, digest: bytes, signing: int) -> list[bytes]:
-        """Endorse the manifest with this number and digest, and return [public key, signature].
+        """Endorse the manifest with the given sequence number and digest, and return [public key, signature].
 
-        It is signed with this node's key of the generation `signing`. The endorsement is on the disk before it is
-        returned, so that this node never endorses two manifests for one number. Raises `Rejected` when it has endorsed
-        another manifest for this number, or one with a later number.
+        Signs with this node's key from generation `signing`. The endorsement is persisted before it is returned, so
+        that this node never endorses two manifests with the same number. Raises `Rejected` if the node has already
+        endorsed a different manifest with this number, or one with a higher number.
         """
         file = self._directory.path / "certificates" / "endorsed"
         if exists(file):
@@ -244,7 +245,7 @@ class Keystore:
                 raise damaged(file, "what this node has endorsed is not known") from error
             if (cluster_id, last_sequence, last_digest) == (self.cluster_id, sequence, digest):
                 return [public, signature]
-            # Only the same cluster's numbers count, because a recovered cluster begins a chain of its own.
+            # Only the same cluster's numbers count, because a recovered cluster starts its own chain.
             if cluster_id == self.cluster_id and last_sequence >= sequence:
                 raise rejected(
                     "endorsed-another",
@@ -275,7 +276,7 @@ class Keystore:
             ) from error
 
     def revision(self) -> int:
-        """Return the revision of the stored trust, or 0 if that is missing or damaged."""
+        """Return the revision of the stored trust, or 0 if its file is missing or damaged."""
         try:
             return self.trust().revision
         except StorageFailed:
@@ -311,12 +312,12 @@ class Keystore:
 
 
 def _has_key_of(file: Path, roots: Sequence[bytes]) -> bool:
-    """Return True if the file holds the private key of one of these roots."""
+    """Return True if the file contains the private key of any of `roots`."""
     return any(_is_key_of(key, root) for key in _keys_in(file) for root in roots)
 
 
 def _keys_in(file: Path) -> list[bytes]:
-    """Return the private keys (PEM) anywhere in a file of any size. A file that was deleted meanwhile has none."""
+    """Return the PEM private keys found anywhere in a file of any size, or none if the file has been deleted."""
     try:
         if file.stat().st_size == 0:
             return []
@@ -337,5 +338,5 @@ def _is_key(content: bytes) -> bool:
 def _is_key_of(key: bytes, certificate: bytes) -> bool:
     try:
         return key_matches(key, certificate)
-    except Rejected:  # A key of another kind is no root's.
+    except Rejected:  # A key of another type cannot be a root's key.
         return False

@@ -1,24 +1,24 @@
-"""State machine `cluster`: members, invitations and certificate generations.
+"""The `cluster` state machine: members, invitations and certificate generations.
 
-A generation passes through phases. The tables hold all of its state, so any leader can go on with it.
+A generation passes through phases. All of its state is in the tables, so any leader can continue it.
 
     begin --> collect --csr...--> minted --> trust --trusted...--> switch --switched...--> retire --> active
                  |--overdue, abort--> aborted
 
-1. One generation is pending at a time. Its number and its manifest's are greater than any before, also after an abort.
-   Hosts that join while requests are collected are admitted by the same one.
-2. `begin` uses up a token and binds it to the hash of one certificate request: the same request gets the same answer
-   again, any other is a replay. An aborted generation returns its tokens.
-3. `minted` is accepted once, for exactly the nodes and requests that were collected, with the one manifest that follows
-   from the tables.
-4. A joiner, and a member that is readmitted, count as trusting and presenting the generation that admits them, since
-   they have no other. If they die, the generation does not wait for them.
-5. Reports are idempotent; one that is out of order is rejected.
-6. From the entry that removes a member on, no key of it is accepted.
-7. Members that are down are waited for until a deadline in cluster time. Going on without them needs a majority, both
-   of the voters and of the endorsements. They are *asleep* then, lose their vote while they have no certificate, and
-   may be readmitted.
-8. Observers are never waited for. They get their certificates by standing requests: see `roles`.
+1. Only one generation is pending at a time. Its number and its manifest's number are greater than all earlier ones,
+   even after an abort. Hosts that join while requests are being collected are admitted by the same generation.
+2. `begin` consumes a token and binds it to the hash of one certificate request: the same request gets the same answer
+   again, and any other is a replay. An aborted generation releases its tokens.
+3. `minted` is accepted only once, for exactly the nodes and requests that were collected, and with the one manifest
+   that follows from the tables.
+4. Joiners and readmitted members count as trusting and presenting the generation that admits them, since they have no
+   other. If they die, the generation does not wait for them.
+5. Reports are idempotent, and one that is out of order is rejected.
+6. Starting with the log entry that removes a member, none of its keys is accepted.
+7. A generation waits for members that are down until a deadline in cluster time. Proceeding without them needs a
+   majority of both the voters and the endorsements. Those members are then *asleep*, lose their vote while they have no
+   certificate, and may be readmitted.
+8. A generation never waits for observers. They get their certificates through standing requests (see `roles`).
 """
 
 from __future__ import annotations
@@ -81,9 +81,9 @@ COMMANDS: Final[Commands] = {
 
 
 class ClusterMachine(GatedMachine):
-    """Is the state machine of the cluster's members; see `raftcluster.machine.StateMachine`.
+    """The state machine for cluster membership (see `raftcluster.machine.StateMachine`).
 
-    A command is a list that begins with its verb. It comes alone, or wrapped by `audit_trail.attributed`.
+    A command is a list that starts with its verb. It may be wrapped by `audit_trail.attributed`.
     """
 
     name = "cluster"
@@ -113,12 +113,12 @@ class ClusterMachine(GatedMachine):
                 raise rejected("no-cluster", "the cluster has no genesis yet")
             if verb not in destruction.ALLOWED_VERBS and tables.get(FACTS, b"destroyed") is not None:
                 raise rejected("destroyed", "the cluster is being destroyed: nothing changes any more")
-        # This is asked before the command is applied, since every command would look repeated afterwards.
+        # Check this before applying the command, because afterward every command would look like a duplicate.
         is_repeated = note is not None and audit_trail.is_repeated(cluster, verb, arguments)
         result = handler(cluster, time, *arguments)
         if note is not None and not is_repeated:
             audit_trail.keep(cluster, time, verb, arguments, result, note)
-        # By the revision a node can tell that its tables are older than those that it has acted upon.
+        # The revision lets a node detect that its tables are older than ones it has already acted on.
         cluster.put_number("revision", cluster.read_number("revision") + 1)
         return result
 
@@ -126,7 +126,7 @@ class ClusterMachine(GatedMachine):
         """Do nothing: expired invitations are deleted by the next `invite`."""
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
-        """Check a stored row for `verify`. Raises `ValueError`, or an error of decoding."""
+        """Check a stored row for `verify`. Raises `ValueError` or a decoding error."""
         if table == FACTS:
             if not _FACTS[key](value):
                 raise ValueError("the fact is of another kind")
@@ -138,7 +138,7 @@ def _is_features(value: object) -> bool:
     """Return True for a sorted list of distinct feature names."""
     if not isinstance(value, list):
         return False
-    # The names are checked one by one, because past migrations can make them more than one program may have.
+    # Check the names one by one, because past migrations can push their count over the limit for one application.
     return all(checked([name]) for name in value) and sorted(set(value)) == value
 
 
@@ -153,7 +153,7 @@ _KEYS: Final[dict[str, Callable[[bytes], bytes]]] = {
     CHAIN: lambda row: ManifestLink.read(row).content().sequence.to_bytes(8),
     AUDIT: lambda row: MembershipChange.unpack(row).number.to_bytes(8),
 }
-"""Maps each table to the function that returns the key under which a row belongs."""
+"""For each table, a function that computes the key under which a row should be stored."""
 _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     b"cluster": ClusterFacts.unpack,
     b"destroyed": Destruction.unpack,
@@ -175,4 +175,4 @@ _FACTS: Final[dict[bytes, Callable[[bytes], object]]] = {
     preference.PREFERRED: preference.is_preference,
     FORMER_PRODUCT: lambda value: type(unpack(value)) is str,
 }
-"""Maps each key of the table `facts` to the check of its value, which returns something false or raises."""
+"""For each key in the `facts` table, a validator that returns a false value or raises if the value is bad."""

@@ -27,7 +27,7 @@ REMEDY = "ask for a new token and join again"
 
 
 def first_of(links: Sequence[ManifestLink], root_hash: bytes) -> list[ManifestLink]:
-    """Return the chain from the link on whose root has this hash, as a token names it.
+    """Return the chain starting at the link whose root has `root_hash`, the hash given in a token.
 
     That root must have signed the link's manifest.
     """
@@ -39,7 +39,7 @@ def first_of(links: Sequence[ManifestLink], root_hash: bytes) -> list[ManifestLi
 
 
 def after(links: Sequence[ManifestLink], known: ManifestLink) -> list[ManifestLink]:
-    """Return the chain from the link `known` on. Raises `chain-forked` when it has another link with that number."""
+    """Return the chain starting at the link `known`. Raises `chain-forked` if a different link has that number."""
     ours = known.content()
     for position, link in enumerate(links):
         theirs = link.content()
@@ -88,17 +88,17 @@ def signers(manifest: Manifest, statement: bytes, signatures: Mapping[str, Seque
 
 
 def endorsers(link: ManifestLink, known: Manifest) -> list[str]:
-    """Return the voters of `known` whose endorsements of the link are valid."""
+    """Return the voters of the manifest `known` that have validly endorsed `link`."""
     return signers(known, endorsed(link.digest), link.endorsements)
 
 
 def _check_succession(previous_link: ManifestLink, previous: Manifest, link: ManifestLink, manifest: Manifest) -> None:
-    """Raise `Rejected` unless `link` follows the previous link, and a majority of that one's voters has endorsed it."""
+    """Raise `Rejected` unless `link` follows the previous link and is endorsed by a majority of that link's voters."""
     if manifest.cluster_id != previous.cluster_id:
         raise _broken(manifest, f"is of cluster {manifest.cluster_id}")
     if manifest.previous != previous_link.digest or manifest.sequence <= previous.sequence:
         raise _broken(manifest, f"does not follow number {previous.sequence}")
-    # A link with a root begins a later generation. One without is an amendment within the same generation.
+    # A link with a root starts a later generation. One without is an amendment within the same generation.
     if link.root:
         if manifest.generation <= previous.generation:
             raise _broken(manifest, f"has a root of generation {manifest.generation} after {previous.generation}")
@@ -118,7 +118,7 @@ def _check_succession(previous_link: ManifestLink, previous: Manifest, link: Man
 
 
 def check_root(link: ManifestLink) -> None:
-    """Raise `chain-broken` unless the root is of the link's generation and has signed its manifest."""
+    """Raise `chain-broken` unless the link's root belongs to the link's generation and signed its manifest."""
     manifest = link.content()
     try:
         subject = root_subject(link.root)

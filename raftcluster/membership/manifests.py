@@ -1,13 +1,13 @@
-"""A manifest names a generation's voters. The manifests form a chain, which proves the succession of roots offline.
+"""Manifests, which name a generation's voters and form a chain that proves the succession of roots offline.
 
-A root's key is deleted when its generation begins, so it cannot sign the next root. Instead
+A root's key is deleted at the start of its generation, so it cannot sign the next root. Instead:
 
-* the *manifest* of a generation is signed with its root's key, in the minting child, so that there is only one for that
-  root;
-* a majority of the voters that the **previous** link names endorse it with their node keys.
+* the *manifest* of a generation is signed with its root's key, inside the child process that mints the generation, so
+  that each root has only one manifest;
+* a majority of the voters named by the **previous** link endorse the manifest with their node keys.
 
-A link without a root is an *amendment*: the same generation with other voters. Without amendments a cluster that has
-grown could not replace its roots any more once its first members are gone. `manifest_chain` verifies a chain.
+A link without a root is an *amendment*: the same generation with different voters. Without amendments, a cluster that
+has grown could no longer replace its roots once its original members were gone. `manifest_chain` verifies a chain.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ class Manifest(TableRow):
     NOUN = "manifest"
 
     context: str
-    """This is always `MANIFEST`."""
+    """Always `MANIFEST`."""
     cluster_id: str
     generation: int
     sequence: int
-    """This is its number in the chain, which is greater than any before. A node endorses one manifest per number."""
+    """Sequence number in the chain, greater than all earlier ones. A node endorses only one manifest per number."""
     txid: str
     previous: bytes
-    """This is the hash of the previous link. It is empty in the first manifest."""
+    """Hash of the previous link. Empty in the first manifest."""
     voters: Mapping[str, bytes]
-    """This maps each voter's id to the SHA-256 of its public key in this generation, in the order of the ids."""
+    """The SHA-256 of each voter's public key in this generation, by node id and sorted by it."""
 
     @classmethod
     def read(cls, data: bytes) -> Self:
@@ -59,17 +59,17 @@ class Manifest(TableRow):
 
 @dataclass(frozen=True, slots=True)
 class ManifestLink(TableRow):
-    """Is one link of the chain, as it is stored and sent. It holds nothing secret."""
+    """One link of the manifest chain, as stored and sent. It contains nothing secret."""
 
     NOUN = "link"
 
     manifest: bytes
     root: bytes
-    """This is the generation's root certificate (PEM). It is empty in an amendment."""
+    """The generation's root certificate (PEM). Empty in an amendment."""
     signature: bytes
-    """This is the root's signature of the manifest. It is empty in an amendment."""
+    """The root's signature of the manifest. Empty in an amendment."""
     endorsements: Mapping[str, Sequence[bytes]]
-    """This maps the ids of the previous link's voters to [public key (DER), signature]."""
+    """[public key (DER), signature] from voters of the previous link, by node id."""
 
     @classmethod
     def read(cls, data: bytes) -> Self:
@@ -78,7 +78,7 @@ class ManifestLink(TableRow):
 
     @classmethod
     def check(cls, values: Value) -> Self:
-        """Return the link with these fields. Raises `FrameError` if one has another type."""
+        """Build a link from a list of its fields. Raises `FrameError` if any has the wrong type."""
         link = cls.of(values)
         if not _has_types(link.values(), (bytes, bytes, bytes, dict)) or not _are_endorsements(link.endorsements):
             raise FrameError("not a link of a chain of manifests", subject="chain")
@@ -86,7 +86,7 @@ class ManifestLink(TableRow):
 
     @property
     def digest(self) -> bytes:
-        """Return the hash of manifest and root, which the voters endorse and the next manifest names."""
+        """The hash of the manifest and the root, which the voters endorse and the next manifest refers to."""
         return link_digest(self.manifest, self.root)
 
     def content(self) -> Manifest:
@@ -105,7 +105,7 @@ def endorsed(digest: bytes) -> bytes:
 
 
 def majority(voters: int) -> int:
-    """Return the smallest majority of so many voters: 1 of 1, 2 of 2, 2 of 3."""
+    """Return the smallest majority of the given number of voters: 1 of 1, 2 of 2, 2 of 3."""
     return voters // 2 + 1
 
 
@@ -122,11 +122,11 @@ def _are_endorsements(endorsements: Mapping[Value, Value]) -> bool:
 
 
 def _has_types(values: Value, kinds: tuple[type, ...]) -> bool:
-    """Return True if `values` is a list of exactly these types."""
+    """Return True if `values` is a list whose items have exactly the types in `kinds`."""
     return isinstance(values, list) and len(values) == len(kinds) and all(map(_has_type, values, kinds))
 
 
 def _has_type(value: Value, kind: type) -> bool:
-    """Return True if the value is of this type. A bool is no number, and numbers are counts, so none is negative."""
+    """Return True if `value` has type `kind`. Bools are rejected, as are negative ints, since all are counts."""
     is_negative = isinstance(value, int) and value < 0
     return isinstance(value, kind) and not isinstance(value, bool) and not is_negative

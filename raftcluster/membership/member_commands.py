@@ -1,4 +1,4 @@
-"""Commands about tokens and single members, and marks, which change nothing."""
+"""Replicated commands for tokens and individual members, and no-op commands that mark a position in the log."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from raftcluster.membership.tables import (
 )
 
 RENAME_MEMBER: Final = "raftcluster.rename-member"
-"""The command `name` belongs to this feature."""
+"""The feature that gates the `name` command."""
 MAX_TOKEN_LIFETIME: Final = 30 * 86_400
-"""A token is valid for at most this long."""
+"""Maximum lifetime of a token, in seconds."""
 MAX_INVITED_ADDRESSES: Final = 16
-"""One invitation may name so many addresses."""
+"""Maximum number of addresses in one invitation."""
 EXPIRED_TOKEN_RETENTION_MS: Final = 86_400_000
-"""An expired invitation is remembered this long, so that a joiner that has lost the answer may repeat its request."""
+"""How long an expired invitation is kept, so that a joiner that missed the answer can retry its request."""
 
 
 def store_invitation(
@@ -54,7 +54,7 @@ def store_invitation(
     invitation = Invitation(token_id, public_key, name, expires, used_by=None, revoked=False, addresses=addresses)
     stored = tables.invitation(token_id)
     if stored is not None:
-        # A repeated command differs only in its time, and gets the first one's answer.
+        # A retried command differs only in its time, and gets the same answer as the original.
         if replace(stored, expires=invitation.expires) == invitation:
             return stored.expires
         raise rejected("token-exists", f"there is a token {token_id} already", subject=token_id)
@@ -77,7 +77,7 @@ def store_invitation(
 
 
 def _revoke(tables: WritableClusterTables, time: int, token_id: str) -> Value:
-    """Make a token invalid, unless a host has joined with it already."""
+    """Revoke a token, unless a host has already joined with it."""
     token = tables.invitation(token_id)
     if token is None:
         raise rejected("token-unknown", f"there is no token {token_id}", subject=token_id)
@@ -108,7 +108,7 @@ def _name(tables: WritableClusterTables, time: int, node_id: str, name: str) -> 
 
 
 def _report(tables: WritableClusterTables, time: int, node_id: str, product: str, names: list[Value]) -> Value:
-    """Store a member's program version and features. Returns the version before, and the features that this enables."""
+    """Store a member's application version and features. Return the old version and the newly enabled features."""
     member = tables.check_member(node_id)
     name = product_name(product)
     if name != product_name(member.product) and name not in tables.product_names():
@@ -121,12 +121,12 @@ def _report(tables: WritableClusterTables, time: int, node_id: str, product: str
 
 
 def _mark(tables: WritableClusterTables, time: int, *about: Value) -> Value:
-    """Change nothing: the entry is a place in the log, or there for the audit trail."""
+    """Do nothing. The entry only marks a position in the log, or exists for the audit trail."""
     return None
 
 
 def _transfer(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Note that the operator moves leadership to this member, or to any ("")."""
+    """Record that the operator is transferring leadership to `node_id`, or to any member if that is ""."""
     if node_id:
         tables.check_member(node_id)
     return None

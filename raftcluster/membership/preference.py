@@ -11,16 +11,16 @@ from raftcluster.membership.tables import FACTS, Commands, WritableClusterTables
 
 FEATURE: Final = "raftcluster.preferred-leaders"
 PREFERRED: Final = b"preferred"
-"""This key in `facts` holds the fields of a `Preference`."""
+"""Key in `facts` that stores the fields of a `Preference`."""
 
 
 class Preference(NamedTuple):
-    """Names the members that are preferred as the leader."""
+    """The members that are preferred as leader."""
 
     node_ids: list[str]
-    """A member that was removed stays in this list, where it has no effect."""
+    """Ids of the preferred members. A removed member stays in the list, where it has no effect."""
     named_at: int
-    """At this cluster time, in milliseconds, the operator has named them."""
+    """Cluster time at which the operator set the preference, in milliseconds."""
 
 
 def read_preference(tables: ReadTables) -> Preference:
@@ -38,7 +38,7 @@ def is_preference(row: bytes) -> bool:
 
 
 def _prefer(tables: WritableClusterTables, time: int, node_ids: list[Value]) -> Value:
-    """Prefer exactly these members from now on, and return their names."""
+    """Replace the preferred leaders with `node_ids`, and return their names."""
     if not all(of_kind(node_id, str) for node_id in node_ids):
         raise rejected("malformed", "malformed arguments of prefer", subject="prefer")
     distinct = sorted(set(node_ids))

@@ -1,14 +1,15 @@
-"""The product: the name of the program that embeds the nodes, which all members have in common.
+"""Renaming of the product: the name of the application that embeds the nodes, shared by all members.
 
-Nodes with different products do not link. So that the product of a running cluster can be renamed without breaking
-links, both names are valid for a while:
+Nodes with different products do not link. To let a running cluster rename its product without breaking links, both
+names are valid for a while:
 
-1. `Members.rename_product` proposes `product`, which records the new name. The former one stays valid.
-2. Hellos contain the valid names, so that nodes with either name link, even with a node that has missed the command.
+1. `Members.rename_product` proposes `product`, which records the new name. The old one stays valid.
+2. Hellos list the valid names, so that nodes with either name can link, even with a node that missed the command.
 3. Each node is restarted with the new name, and reports it.
-4. The last report ends the validity of the former name.
+4. The last report invalidates the old name.
 
-A cluster that was created without a product takes that of the program that opens it first: see `creation.name_product`.
+A cluster that was created without a product adopts that of the first application to open it (see
+`creation.name_product`).
 
     facts    "former-product" -> the former name, while it is valid
 """
@@ -29,14 +30,14 @@ _PRODUCT: Final = re.compile(r"[!-.0-~][ -~]{0,99}")
 
 
 def end_renaming(tables: WritableClusterTables) -> None:
-    """End the validity of the former name, if all members have reported the present one."""
+    """Invalidate the product's former name if all members have reported the current one."""
     names = tables.product_names()
     if names and all(product_name(member.product) == names[0] for member in tables.live_members()):
         tables.delete(FACTS, FORMER_PRODUCT)
 
 
 def _rename(tables: WritableClusterTables, time: int, product: str) -> Value:
-    """Give the cluster's product another name. Returns the former product; None if it has that name already."""
+    """Rename the cluster's product. Return the former product, or None if it already has that name."""
     facts = tables.facts()
     assert facts is not None, "only genesis comes without facts"
     if not _PRODUCT.fullmatch(product):
@@ -45,7 +46,7 @@ def _rename(tables: WritableClusterTables, time: int, product: str) -> Value:
     former = product_name(facts.product)
     if name == former:
         return None
-    # Only two names are valid at a time, so a member that still runs a third one could not link any more.
+    # Only two names are valid at a time, so a member that still runs a third one would no longer be able to link.
     others = sorted(
         member.name for member in tables.live_members() if product_name(member.product) not in (name, former)
     )

@@ -1,17 +1,18 @@
-"""Gives learners their votes, and keeps the voters in the chain of manifests equal to those of the Raft engine.
+"""Promotion of learners to voters, keeping the manifest chain's voters in sync with the Raft engine's.
 
 A voter is listed in two places. The engine's voters commit entries, and the voters that the chain names endorse the
-next manifest. An *amendment* is a manifest that changes the chain's voters without new certificates.
+next manifest. An *amendment* is a manifest that changes the chain's voters without issuing new certificates.
 
-A cluster that can commit must always be able to endorse as well, whichever members are down. So the order matters:
+A cluster that can commit must always be able to endorse as well, no matter which members are down. So the order
+matters:
 
-* When the number of voters becomes odd, the chain names the new voter first. Its majority does not grow: it is two both
-  of two and of three.
+* When the number of voters becomes odd, the chain names the new voter first. The majority does not grow: it is two of
+  two, and also two of three.
 * When the number becomes even, the majority grows, and the engine gets the new voter first.
 
-The engine gets one voter at a time, and the next one when the chain has named the last. While the chain names a member
-without a vote, no other learner gets one. If that member is a learner that is down, a renewal of the certificates takes
-it out of the chain.
+The engine adds one voter at a time, and adds the next only after the chain has named the previous one. While the chain
+names a member that has no vote, no other learner is promoted. If that member is a learner that is down, a certificate
+renewal removes it from the chain.
 """
 
 from __future__ import annotations
@@ -35,32 +36,31 @@ from raftcluster.membership.tables import (
 def wanted_voters(named: Mapping[str, bytes], live: Iterable[Member], candidate: str = "") -> dict[str, bytes]:
     """Return the voters that the chain should name, each with the fingerprint of its key.
 
-    These are the voters that it has `named` already, any new voters, and the `candidate`, which is a learner that is
-    about to get a vote.
+    They are the voters already `named`, any new voters, and `candidate`, a learner that is about to be promoted.
     """
     wanted = {}
     for member in live:
         is_to_vote = member.role == "voter" or member.node_id == candidate
         if is_to_vote and member.pins and not member.asleep_since:
             wanted[member.node_id] = member.pins[-1]
-    # A voter that the chain names already keeps the key by which it is named.
+    # A voter that the chain already names keeps the key listed there.
     wanted.update(named)
     return dict(sorted(wanted.items()))
 
 
 def is_chain_behind(view: ClusterView, voters: Collection[str]) -> bool:
-    """Return True if one of these voters of the engine is awake, and the chain does not name it yet."""
+    """Return True if one of the engine's `voters` is awake but not yet named by the chain."""
     unnamed = set(voters) - set(view.chain_voters())
     return any(member.node_id in unnamed and not member.asleep_since for member in view.live().values())
 
 
 def named_without_vote(view: ClusterView, voters: Collection[str]) -> set[str]:
-    """Return the members that the chain names, and that are not among these voters of the engine."""
+    """Return the members that the chain names but that are not among the engine's `voters`."""
     return set(view.chain_voters()) - set(voters)
 
 
 def stalled_learners(view: ClusterView, local: NodeState) -> list[str]:
-    """Return the names of the learners that the chain names and that are down, if another learner waits for them."""
+    """Return the names of learners that the chain names but that are down, if they hold up another learner."""
     named = named_without_vote(view, local.voters)
     on_the_way_out = {view.demoting, view.removing}
     waiting = set(local.caught_up) - named - set(local.voters) - on_the_way_out
@@ -71,7 +71,7 @@ def stalled_learners(view: ClusterView, local: NodeState) -> list[str]:
 
 
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
-    """Return the leader's next actions for learners. It is called while no change of the voters is uncommitted."""
+    """Return the leader's next actions for learners. Called only while no change of voters is uncommitted."""
     pending = view.pending
     chain_voters = view.chain_voters()
     is_behind = is_chain_behind(view, local.voters)
@@ -84,7 +84,8 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
 
         is_left_out = pending is not None and node_id not in pending.holders()
         if member.asleep_since or is_left_out:
-            # It cannot link, now or once the pending generation is in force, so its vote would only count as missing.
+            # The learner cannot link, now or once the pending generation is in force, so it would only be a missing
+            # vote.
             if node_id in local.voters:
                 actions.append(RemoveVoter(node_id))
             continue
@@ -94,16 +95,16 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
             continue
 
         if node_id in local.voters:
-            # The engine has given it a vote, and its row has to follow. That waits during the phase `trust`, so that
-            # the voters stay those that the pending manifest names.
+            # The engine has made it a voter, and its row must follow. That is deferred during the `trust` phase, so
+            # that the voters still match the pending manifest.
             if pending is None or pending.phase != "trust":
                 actions.append(Propose(["promoted", node_id]))
             continue
 
         if node_id not in local.caught_up or node_id == view.removing or is_behind:
             continue
-        # A member that the chain names already goes first. It also waits while a generation is pending, because that
-        # generation's manifest will name no learner.
+        # A member that the chain already names goes first. Even that member waits while a generation is pending,
+        # because that generation's manifest will not name any learner.
         if next_in_line and (node_id not in next_in_line or pending is not None):
             continue
         is_engine_first = len(chain_voters) % 2 == 1
@@ -117,7 +118,7 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
 
 
 def _promoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Note that a learner has become a voter of the engine."""
+    """Record that a learner has become a voter in the Raft engine."""
     member = tables.check_member(node_id)
     if member.generation == 0:
         raise rejected("no-certificate", f"{member.name} has no certificate yet", subject=member.name)
@@ -132,7 +133,7 @@ def _promoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 
 
 def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) -> Value:
-    """Begin an amendment. Returns its number, or None when the chain names the right voters."""
+    """Start an amendment and return its sequence number, or None if the chain already names the right voters."""
     named = tables.chain_voters()
     if candidate and (candidate in tables.observers() or tables.demoting()):
         raise rejected(
@@ -152,7 +153,7 @@ def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) 
 
 
 def start_amendment(tables: WritableClusterTables, txid: str, wanted: dict[str, bytes]) -> int:
-    """Begin an amendment that names the `wanted` voters, in place of any that is under way. Returns its number."""
+    """Start an amendment that names the `wanted` voters, replacing any in progress, and return its number."""
     active = tables.active()
     head = tables.head()
     assert active is not None and head is not None, "there was a genesis"

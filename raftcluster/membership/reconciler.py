@@ -1,7 +1,7 @@
-"""The reconciler performs on this node the actions that `decisions.decide` returns, until there is none left.
+"""The reconciler, which performs the actions that `decisions.decide` returns for this node until none are left.
 
-It has a thread of its own, which is woken by every entry that changes the cluster's tables, and by a timer. That thread
-may block for the disk, for the child process that mints, or for a commit.
+It runs on its own thread, which is woken by a timer and by every entry that changes the cluster's tables. That thread
+may block on the disk, on the child process that mints certificates, or on a commit.
 """
 
 from __future__ import annotations
@@ -43,27 +43,27 @@ from raftcluster.transport.ports import Address, Links, Peer
 log = logging.getLogger("raftcluster.cluster")
 
 STEP_INTERVAL: Final = 1.0
-"""The reconciler takes a step at least this often."""
+"""Maximum seconds between two steps of the reconciler."""
 RELINK_INTERVAL: Final = 0.05
-"""This is the pause between two replaced links, and before the first.
+"""Seconds to pause between replacing two links, and before replacing the first.
 
-Messages on a link are lost with it, so a leader replaces one at a time. The pause before the first lets both ends
-switch, so that a pair needs only one new link.
+Messages in flight are lost when a link is replaced, so a leader replaces one at a time. The initial pause lets both
+ends switch certificates, so that each pair needs only one new link.
 """
 PAUSE_AFTER_ACTION: Final = 0.005
-"""This is the pause after an action. It is not 0, so that an action without effect cannot spin."""
+"""Seconds to pause after an action. Nonzero, so that an action with no effect cannot cause a busy loop."""
 PROPOSE_TIMEOUT: Final = 5.0
-"""The reconciler waits this long for the outcome of a command that it has proposed."""
+"""Timeout in seconds for the outcome of a command that the reconciler proposes."""
 CLOSE_TIMEOUT: Final = 0.5
-"""`close` waits this long for a pending commit."""
+"""Seconds that `close` waits for a pending commit."""
 READMISSION_INTERVAL: Final = 4.0
-"""An isolated node asks for readmission at this interval."""
+"""Seconds between an isolated node's requests for readmission."""
 READMISSION_BACKOFF_FACTOR: Final = 3
-"""That interval is so many times longer while the members wait for a voter, because they record each refusal."""
+"""Multiplier for `READMISSION_INTERVAL` while the members wait for a voter, because they record every refusal."""
 GENESIS: Final = "genesis"
-"""This file in the founder's data directory has the cluster's first command."""
+"""File in the founder's data directory that contains the cluster's first command."""
 REMOVED: Final = "REMOVED"
-"""This file marks the data directory of a removed node."""
+"""Marker file in the data directory of a removed node."""
 OVERTAKEN: Final = frozenset(
     [
         "minted-already",
@@ -79,47 +79,48 @@ OVERTAKEN: Final = frozenset(
         "endorsement-needed",
     ]
 )
-"""A report gets one of these error codes if other entries have overtaken it. The node then reads the tables again."""
+"""Error codes meaning that a report lost a race with other log entries. The node then rereads the tables."""
 
 
 @dataclass(frozen=True, slots=True)
 class VoterStatus:
-    """The engine's voters at one moment, as one node knows them."""
+    """One node's point-in-time view of the Raft engine's voters."""
 
     leader: bool
-    """True if this node leads."""
+    """True if this node is the leader."""
     led: bool
-    """True if there is a leader that this node hears from, or it leads itself."""
+    """True if this node hears from a leader, or is the leader itself."""
     voters: frozenset[str]
     changing: bool
-    """True if a change of the voters is not committed yet."""
+    """True while a change of voters is uncommitted."""
     caught_up: frozenset[str]
-    """The learners that have all but the newest entries, as the leader knows."""
+    """The learners that have all but the newest entries, as far as the leader knows."""
     clock_ahead: bool = False
-    """True if this node leads, and certificates with the date of its clock might not be valid yet for a quorum."""
+    """True if this node is the leader and certificates dated by its clock might not be valid yet for a quorum."""
 
 
 class VoterControl(Protocol):
-    """Reads and changes the engine's voters, on any thread but the tick thread.
+    """Interface for reading and changing the Raft engine's voters, from any thread except the tick thread.
 
-    The two changes wait for their commit, are idempotent, and raise `Unavailable`, `OutcomeUnknown` or `Rejected`.
+    `add_voter` and `remove_voter` wait for their commit, are idempotent, and raise `Unavailable`, `OutcomeUnknown` or
+    `Rejected`.
     """
 
     def status(self, learners: Collection[str]) -> VoterStatus:
         """Return the current status. `learners` are the candidates for `caught_up`."""
 
     def add_voter(self, node_id: str) -> None:
-        """Make a learner a voter."""
+        """Promote a learner to voter."""
 
     def remove_voter(self, node_id: str) -> None:
-        """Take a node out of the voters."""
+        """Remove a node from the voters."""
 
     def transfer_leadership(self) -> None:
-        """Have another voter lead, if this node does. Does not wait for it."""
+        """Hand leadership to another voter if this node is the leader. Does not wait for the transfer."""
 
 
 class Reconciler(Background):
-    """Keeps one node's certificates and links in step with the tables. A test may call `step` instead of `start`."""
+    """Keeps one node's certificates and links in sync with the tables. Tests may call `step` instead of `start`."""
 
     def __init__(
         self,
@@ -140,12 +141,13 @@ class Reconciler(Background):
         interval_s: float = STEP_INTERVAL,
         sign: Signer | None = None,
     ) -> None:
-        """Configure `links` with the peers on the disk. So the reconciler must be created before the links start.
+        """Configure `links` with the peers stored on disk. The reconciler must be created before the links start.
 
         `hello` introduces this node on connections without a certificate. `on_removed` and `on_destroyed` are called on
-        the reconciler's thread until they succeed: the node has to stop, from another thread; after `on_destroyed` its
-        data has to be removed as well. `on_renamed` stores a new name of this node. `sign` replaces the minting child.
-        `prepare_report` is called before this node reports its features. If it returns False, a later step tries again.
+        the reconciler's thread until they succeed. Both must have the node stopped from another thread, and
+        `on_destroyed` must also have its data removed. `on_renamed` stores this node's new name. `sign` replaces the
+        child process that mints certificates. `prepare_report` is called before this node reports its features; if it
+        returns False, a later step retries.
         """
         super().__init__(f"reconcile-{host.name}", close_seconds=CLOSE_TIMEOUT)
         self._host = host
@@ -165,26 +167,26 @@ class Reconciler(Background):
         self._on_renamed = on_renamed
         self._interval_s = interval_s
         self._sign = sign
+        # The trust that is on disk and in force. Always updated last, so that a step that fails earlier is retried.
         self._trust = keystore.trust()
-        """This trust is on the disk and in force. It is replaced last, so that a step that fails before is repeated."""
+        # Receives the outcome of the current proposal.
         self._answers: SimpleQueue[RaftclusterError | None] = SimpleQueue()
-        """Receives the outcome of the current proposal."""
         self._troubles: dict[str, str] = {}
+        # When each peer's link was last replaced. Each link is replaced at most once per interval.
         self._relinked: dict[str, float] = {}
-        """Maps each peer to the time at which its link was last replaced. That is done once in an interval."""
+        # When any link was last replaced, or this node's certificate last changed.
         self._relinked_at = -RELINK_INTERVAL
-        """At this time a link was last replaced, or this node's certificate has last changed."""
         self._destroying_since: float | None = None
+        # True once the node is being stopped for good.
         self._stopped = False
-        """True if the node is being stopped for good."""
+        # For each member reported at a new address: its address in the tables at that time, and the reported one.
         self._moved: dict[str, tuple[Address, Address]] = {}
-        """Maps each member that was reported elsewhere to its address in the tables then, and to the reported one."""
         self._isolated_since: float | None = None
         self._readmission_at = -READMISSION_INTERVAL
         self.refusal: Rejected | None = None
-        """While this node is isolated, this says why the members have last refused to readmit it.
+        """While this node is isolated, the members' most recent refusal to readmit it.
 
-        Any thread may read it.
+        May be read from any thread.
         """
         self._head = b""
         self._validity = self._read_validity(self._trust.presented)
@@ -200,23 +202,24 @@ class Reconciler(Background):
         host.on_apply("cluster", self._applied)
 
     def close(self) -> None:
-        """Stop after the current action. Calling this again is safe.
+        """Stop after the current action. Idempotent.
 
-        A pending commit is waited for only shortly. Without a quorum there is none, and otherwise it may come later, as
-        after a crash.
+        Waits only briefly for a pending commit. Without a quorum it would not happen, and with one it may still happen
+        later, just as after a crash.
         """
         super().close()
         self._answers.put(OutcomeUnknown("the node was closed meanwhile", subject=self._host.name))
         self.join()
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes. Any thread may call this."""
+        """Return the messages of the active alarms, by code. May be called from any thread."""
         return dict(self._troubles)
 
     def on_moved(self, node_id: str, address: Address) -> None:
-        """Link with a member at this address, which it or the operator has reported, until the tables have a new one.
+        """Link with a member at a newly reported address until its address in the tables changes.
 
-        Without that link there may be no quorum to change the tables. Any thread may call this.
+        The report comes from the member or the operator. Without that link there may be no quorum to update the tables.
+        May be called from any thread.
         """
         member = self._host.query("cluster", ClusterView.read).live().get(node_id)
         if member is not None:
@@ -224,22 +227,22 @@ class Reconciler(Background):
             self._wake.set()
 
     def address(self, member: Member) -> Address:
-        """Return the address at which this node links with a member. Any thread may call this."""
+        """Return the address at which this node links with a member. May be called from any thread."""
         recorded = (member.host, member.port)
         recorded_then, reported = self._moved.get(member.node_id, (None, recorded))
-        # A reported address holds only until the tables change.
+        # A reported address applies only until the address in the tables changes.
         return reported if recorded_then == recorded else recorded
 
     def accept_tombstone(self, tombstone: bytes, source: str) -> None:
         """Tear this node down if the tombstone proves that its cluster was destroyed.
 
-        Returns at once. Any thread may call this.
+        Returns immediately. May be called from any thread.
         """
         self._tombstone = (tombstone, source)
         self._wake.set()
 
     def step(self) -> float:
-        """Compare and act once. Returns the seconds after which to do so again at the latest."""
+        """Run one reconciliation pass, and return the maximum number of seconds to wait before the next."""
         if self._stopped:
             return self._interval_s
         if self._tombstone is not None:
@@ -256,7 +259,7 @@ class Reconciler(Background):
             if isinstance(action, actions.Alarm):
                 troubles[action.code] = action.text
                 continue
-            # After a failure to reach the leader, only a readmission is still tried, because that needs none.
+            # After failing to reach the leader, try only readmission, which does not need a leader.
             if is_cut_off and not isinstance(action, actions.RequestReadmission):
                 continue
             try:
@@ -280,15 +283,15 @@ class Reconciler(Background):
     def _step(self) -> float:
         try:
             return self.step()
-        except (RaftclusterError, OSError) as error:  # The replica or the disk has failed for now.
+        except (RaftclusterError, OSError) as error:  # The replica or the disk failed, at least for now.
             self._troubles = {_code(error): str(error)}
             return self._interval_s
 
     def _applied(self, index: int) -> None:
-        """Wake the reconciler after an entry. This runs on the tick thread.
+        """Wake the reconciler after an entry is applied. Runs on the tick thread.
 
-        Raises `DataVersion` if a feature was enabled that this program does not support, which happens when a newer
-        version had reported it for this node. That stops the node before it applies another entry.
+        Raises `DataVersion` if a feature was enabled that this application does not support, which happens if a newer
+        version reported it for this node earlier. The error stops the node before it applies another entry.
         """
         self._wake.set()
         names = self._host.query("cluster", lambda tables, _: ClusterTables(tables).enabled())
@@ -297,12 +300,12 @@ class Reconciler(Background):
     def other_chains(self) -> frozenset[str]:
         """While this node is isolated, return the ids of the peers that lack its latest manifest.
 
-        Any thread may call this.
+        May be called from any thread.
         """
         return self._readmission.other_chains if self.refusal else frozenset()
 
     def _state(self, view: ClusterView) -> NodeState:
-        """Return this node's state for `decide`, and note since when it is isolated or being destroyed."""
+        """Return this node's state for `decide`, and track when its isolation or destruction started."""
         learner_ids = [member.node_id for member in view.live().values() if member.role == "learner"]
         status = self._voters.status(learner_ids)
         now = time.monotonic()
@@ -310,7 +313,7 @@ class Reconciler(Background):
         if view.destruction is not None:
             self._destroying_since = self._destroying_since or now
         me = self._host.id
-        # While one of two voters has given up its vote for a stop, the other is a majority, also for the observers.
+        # If one of two voters gave up its vote for a planned stop, the other alone is a majority, for observers too.
         decides_alone = status.voters == {me}
         reaches_only_voter = bool(view.away(status.voters)) and status.voters <= set(linked)
         reaches_majority = has_majority(view, [me, *self._trust.peers], [me, *linked])
@@ -348,11 +351,11 @@ class Reconciler(Background):
         )
 
     def _configure_links(self, view: ClusterView) -> None:
-        """Link with exactly the members in the tables. The links of a removed member close here."""
+        """Link with exactly the members in the tables. This is where links to a removed member are closed."""
         self._links.describe({"products": view.products})
         observers = view.observers()
         self._links.set_unhurried(observers if self._host.id in observers else ())
-        # Tables that are behind this node's stored trust must not replace the peers that it has from newer ones.
+        # Tables older than this node's stored trust must not overwrite the peers that it learned from newer ones.
         if view.facts is None or view.revision < self._trust.revision or self._host.id not in view.live():
             return
         wanted = {
@@ -367,7 +370,7 @@ class Reconciler(Background):
             self._trust = trust
 
     def _keep_chain(self, view: ClusterView) -> None:
-        """Copy the public chain to a file, for a node that has to be readmitted."""
+        """Copy the public chain to a file, in case this node has to be readmitted later."""
         if view.head is None or view.revision < self._trust.revision or view.head.manifest == self._head:
             return
         self._keystore.keep_chain(self._host.query("cluster", lambda tables, now: ClusterTables(tables).links()))
@@ -414,7 +417,7 @@ class Reconciler(Background):
             case actions.Propose(["report", _, product, features] as command) if self._is_first_report(
                 view, product, features
             ):
-                self._propose(command)  # Every founder reports these: it is no upgrade for the audit trail.
+                self._propose(command)  # Every founder reports these, so do not audit it as an upgrade.
             case actions.Propose(["report", *_] as command):
                 self._propose(command, "")
             case actions.Propose(command):
@@ -450,12 +453,12 @@ class Reconciler(Background):
     def _propose(self, command: Value, reason: str | None = None) -> None:
         """Propose a command and wait for its outcome, unless the node is closed.
 
-        With a `reason`, even an empty one, the command is attributed to the cluster itself for the audit trail.
+        If `reason` is given, even as an empty string, the audit trail attributes the command to the cluster itself.
         """
         if reason is not None:
             command = attributed(command, ITSELF, self._host.name, reason)
         answers: SimpleQueue[RaftclusterError | None] = SimpleQueue()
-        # `close` puts an error into this queue, and so ends the wait.
+        # `close` ends the wait by putting an error into this queue.
         self._answers = answers
         if self._closed.is_set():
             raise Unavailable("the node is closed", subject=self._host.name)
@@ -465,11 +468,11 @@ class Reconciler(Background):
             raise error
 
     def _mint(self, number: int, requests: dict[str, bytes], view: ClusterView) -> None:
-        """Have the root and the certificates of a generation made, and propose them."""
+        """Mint the root and the certificates of a generation, and propose them."""
         assert view.facts is not None
         manifest = endorsement.manifest(view, requests)
         failpoints.reach("mint.before")
-        # A busy host starves a child of low priority for many seconds. A change of the members cannot wait for that.
+        # A busy host can starve a low-priority child process for many seconds, too long for a membership change.
         pending = view.pending
         is_urgent = view.removing or (pending is not None and (pending.joiners or pending.excluded))
         sign = self._sign or partial(mint, gently=not is_urgent)
@@ -488,14 +491,15 @@ class Reconciler(Background):
         return products == [product] and set(features) <= set(self._default_features)
 
     def _request_readmission(self, view: ClusterView) -> None:
-        """Ask the peers to readmit this node, beginning with those to which it has no link.
+        """Ask the peers to readmit this node, starting with those to which it has no link.
 
-        This is done at most once in `READMISSION_INTERVAL`, because the node may just be cut off. Each peer that hangs
-        costs a time-out, so only one observer is asked each time, and last. It helps if all voters were replaced.
+        Runs at most once per `READMISSION_INTERVAL`, because the node may simply be cut off. Each hung peer costs a
+        timeout, so only one observer is asked each time, and it is asked last. An observer helps if all voters have
+        been replaced.
         """
         is_waiting = self.refusal is not None and self.refusal.code == "endorsement-needed"
         is_leaving = view.removing == self._host.id
-        if is_leaving:  # It has to learn of its removal before it takes the others' silence for a lost quorum.
+        if is_leaving:  # It must learn of its removal before it mistakes the others' silence for a lost quorum.
             pause = self._interval_s
         elif is_waiting:
             pause = READMISSION_INTERVAL * READMISSION_BACKOFF_FACTOR
@@ -530,15 +534,15 @@ class Reconciler(Background):
             self._trust = trust
 
     def _read_validity(self, number: int) -> tuple[float, float]:
-        """Return the beginning and the end of this node's certificate of a generation, in seconds since the epoch."""
+        """Return the validity period of this node's certificate in a generation, in seconds since the epoch."""
         begin, end = validity(self._keystore.identity(number).certificate)
         return begin.timestamp(), end.timestamp()
 
     def _use(self, present: int, trust: tuple[int, ...], view: ClusterView) -> None:
-        """Present the certificate of one generation, and trust the roots of these.
+        """Present the certificate of generation `present`, and trust the roots of the generations in `trust`.
 
-        The change is written to the disk before it is in force, so that after a restart the node does not fall behind
-        what it has reported.
+        The change is persisted before it takes effect, so that a restart cannot undo something the node has already
+        reported.
         """
         identity = self._keystore.identity(present)
         roots = self._keystore.roots(trust)
@@ -553,7 +557,7 @@ class Reconciler(Background):
         log.info("generation %d is presented, %s trusted", present, " and ".join(map(str, trust)))
 
     def _relink(self, peers: Collection[str]) -> None:
-        """Replace at most one of the links to these peers. The others follow in later steps."""
+        """Replace at most one of the links to `peers`. Later steps replace the rest."""
         now = time.monotonic()
         due = [peer for peer in peers if now - self._relinked.get(peer, -self._interval_s) >= self._interval_s]
         if due and now - self._relinked_at >= RELINK_INTERVAL:
@@ -562,7 +566,7 @@ class Reconciler(Background):
             self._links.relink(due[:1])
 
     def _check_tombstone(self, tombstone: bytes, source: str) -> None:
-        """Tear this node down if the tombstone proves the destruction of its cluster. Otherwise forget it."""
+        """Tear this node down if the tombstone proves that its cluster was destroyed. Otherwise discard it."""
         try:
             statement = self._destruction_recorder.accept(tombstone, source)
         except RaftclusterError as error:
@@ -588,7 +592,7 @@ REPORTS: Final = (
     actions.ProposeAmendment,
     actions.EndorseAmendment,
 )
-"""These actions propose a command, which other entries may overtake: see `OVERTAKEN`."""
+"""Actions that propose a command, and can therefore lose a race with other log entries (see `OVERTAKEN`)."""
 
 
 def _code(error: Exception) -> str:
@@ -599,12 +603,12 @@ def _code(error: Exception) -> str:
 
 
 def mark_removed(directory: DataDirectory) -> None:
-    """Keep nodes from starting in this directory: the cluster has decided without this node since its removal."""
+    """Mark the directory so that no node starts from it, since the cluster has moved on without this member."""
     directory.write(REMOVED, json.dumps({"learnt_at": int(time.time())}).encode())
 
 
 def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
-    """Raise `Removed` when the directory is marked. `node` is node.json."""
+    """Raise `Removed` if the directory is marked as that of a removed node. `node` is the content of node.json."""
     if exists(directory.path / REMOVED):
         raise Removed(
             f"{node['name']} was removed from cluster {node['cluster']}",

@@ -1,4 +1,4 @@
-"""Rows of the tables of `cluster`. They are replicated, so they hold no private key and no token's secret."""
+"""Row types of the `cluster` state machine. Rows are replicated, so they contain no private keys or token secrets."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected
 
 Role = Literal["learner", "voter", "observer", "removed"]
-"""A learner is on its way to a vote, or from one. An observer never votes: see `roles`."""
+"""A member's role. A learner is about to gain or lose its vote. An observer never votes (see `roles`)."""
 Phase = Literal["collect", "trust", "switch", "active", "retired", "aborted"]
-"""A generation is in one of these phases. `generations` describes the steps between them.
+"""The phase of a generation. `generations` describes the transitions.
 
-In `collect` the members send certificate requests. In `trust` it is minted, and the members come to trust its root. In
-`switch` they begin to present its certificates. An `active` generation is in force. A `retired` one has been replaced,
-and its certificates are deleted. An `aborted` one has ended before it was minted.
+In `collect`, the members send certificate requests. In `trust`, the generation has been minted and the members add its
+root to their trusted roots. In `switch`, they start presenting its certificates. An `active` generation is in force. A
+`retired` one has been replaced, and its certificates are deleted. An `aborted` one ended before it was minted.
 """
 
 SCHEMA: Final = 1
-"""This is the version of all built-in tables together. All members have the same."""
+"""Schema version of the built-in tables as a whole. It is the same on all members."""
 
 
 class TableRow:
-    """Is the base of the dataclasses that are stored as the list of their fields, in order."""
+    """Base class for dataclasses that are stored as a list of their fields, in order."""
 
     __match_args__: ClassVar[tuple[str, ...]]
     NOUN: ClassVar[str]
-    """Rejections call the row by this name. They are replicated, so it stays when the class is renamed."""
+    """The row's name in rejection messages. Those are replicated, so this must not change if the class is renamed."""
 
     def pack(self) -> bytes:
-        """Return the row as it is stored."""
+        """Serialize the row for storage."""
         return pack(self.values())
 
     def values(self) -> list[Value]:
@@ -40,12 +40,12 @@ class TableRow:
 
     @classmethod
     def unpack(cls, data: bytes) -> Self:
-        """Return the row that `pack` has made these bytes of. Raises `FrameError`."""
+        """Deserialize a row from the output of `pack`. Raises `FrameError`."""
         return cls.of(unpack(data))
 
     @classmethod
     def of(cls, values: Value) -> Self:
-        """Return the row whose fields have these values. Raises `FrameError` if their number is wrong."""
+        """Build a row from a list of its field values. Raises `FrameError` if the number of values is wrong."""
         if not isinstance(values, list) or len(values) != len(cls.__match_args__):
             raise FrameError(f"not a {cls.NOUN}", subject=cls.NOUN)
         return cls(*values)
@@ -53,29 +53,28 @@ class TableRow:
 
 @dataclass(frozen=True, slots=True)
 class Member(TableRow):
-    """Describes a member, or a removed one."""
+    """A current or removed member of the cluster."""
 
     NOUN = "member"
 
     node_id: str
-    """This UUID is also in the certificate's subject alternative name. It stays when the name or the address changes.
-    """
+    """A UUID, also found in the certificate's subject alternative name. It survives name and address changes."""
     name: str
     host: str
     port: int
     role: Role
     pins: Sequence[bytes]
-    """These are the fingerprints of the keys with which it may link. Without one, it has no links.
+    """Fingerprints of the keys with which the member may link. A member without any has no links.
 
-    While a generation is being introduced, the member has its former key's and, from the minting on, its new key's.
+    While a generation is being rolled out, this lists the member's old key and, once it is minted, its new key.
     """
     generation: int
-    """This is the newest generation of which it has a certificate, or 0 before its first."""
+    """The newest generation in which the member has a certificate, or 0 before its first."""
     product: str
     joined_at: int
-    """This is in milliseconds of cluster time."""
+    """Cluster time at which the member joined, in milliseconds."""
     asleep_since: int = 0
-    """At this cluster time, in milliseconds, a generation has come into force without it. It is 0 while it is awake."""
+    """Cluster time in milliseconds at which a generation came into force without this member; 0 while it is awake."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,20 +85,20 @@ class Invitation(TableRow):
 
     token_id: str
     public_key: bytes
-    """This key verifies the joiner's proof. It is derived from the token's secret."""
+    """The key that verifies the joiner's proof, derived from the token's secret."""
     name: str
     expires: int
-    """This is in milliseconds of cluster time."""
+    """Cluster time at which the token expires, in milliseconds."""
     used_by: bytes | None
-    """Once the token is used, this is the hash of the joiner's certificate request."""
+    """Hash of the joiner's certificate request, or None while the token is unused."""
     revoked: bool
     addresses: Sequence[str]
-    """The members' firewall rules admit these addresses of the host. If there are none, its name is resolved."""
+    """The host's addresses that the members' firewall rules admit. If empty, the host's name is resolved instead."""
 
 
 @dataclass(frozen=True, slots=True)
 class Generation(TableRow):
-    """Holds one root with its certificates, and the cluster's progress in introducing them."""
+    """One root with its member certificates, and the cluster's progress in rolling them out."""
 
     NOUN = "generation"
 
@@ -107,46 +106,46 @@ class Generation(TableRow):
     phase: Phase
     txid: str
     sequence: int
-    """This is the number of its manifest in the chain."""
+    """Sequence number of the generation's manifest in the chain."""
     members: Sequence[str]
-    """These members take part, beside the `joiners`. Those that are `excluded` or `leaving` are not among them."""
+    """Ids of the participating members, not counting `joiners` or those that are `excluded` or `leaving`."""
     begun: int
-    """It has begun at this cluster time. All times here are milliseconds, and 0 for a step that is still to come."""
+    """Cluster time at which the generation started. All its times are in milliseconds, and 0 for future steps."""
     patient: bool = True
-    """If a request is missing at the deadline, a patient generation is aborted. Any other excludes that member."""
+    """Whether a request missing at the deadline aborts the generation. If False, that member is excluded instead."""
     joiners: Mapping[str, str] = field(default_factory=dict)
-    """This maps each joiner's id to the id of its token, or to "" for a member that is readmitted."""
+    """Each joiner's token id by node id, or "" for a member that is being readmitted."""
     leaving: Sequence[str] = field(default_factory=list)
-    """These members have to endorse it, and are removed when it enters the phase `switch`."""
+    """Members that must endorse the generation, and are removed when it enters the `switch` phase."""
     excluded: Sequence[str] = field(default_factory=list)
-    """These members get no certificate, because their requests were late or they were left out on purpose."""
+    """Members that get no certificate, because their requests were late or they were deliberately left out."""
     requests: Mapping[str, bytes] = field(default_factory=dict)
-    """This maps each node id to its certificate request (PEM)."""
+    """Certificate requests (PEM) by node id."""
     root: bytes = b""
-    """This is the root certificate (PEM). It is empty until the generation is minted."""
+    """The root certificate (PEM). Empty until the generation is minted."""
     manifest: bytes = b""
     signature: bytes = b""
-    """This is the root's signature of the manifest."""
+    """The root's signature of the manifest."""
     certificates: Mapping[str, bytes] = field(default_factory=dict)
     trusted: Sequence[str] = field(default_factory=list)
     endorsements: Mapping[str, Sequence[bytes]] = field(default_factory=dict)
-    """This maps the ids of the voters that have endorsed it to [public key, signature]. See `manifests`."""
+    """[public key, signature] from each voter that has endorsed the generation, by node id (see `manifests`)."""
     switched: Sequence[str] = field(default_factory=list)
     minted: int = 0
     switching: int = 0
     retired: int = 0
-    """At this time it has come into force, and its predecessor was retired."""
+    """Cluster time at which the generation came into force and its predecessor was retired."""
     reason: str = ""
-    """This says why it was aborted."""
+    """Why the generation was aborted, if it was."""
 
     def holders(self) -> list[str]:
-        """Return the ids of the nodes that have, or will have, a certificate of it, in sorted order."""
+        """Return the sorted ids of the nodes that have, or will have, a certificate in this generation."""
         return sorted([*self.members, *self.joiners])
 
 
 @dataclass(frozen=True, slots=True)
 class Amendment(TableRow):
-    """A pending change of the chain's voters without a new hierarchy: see `promotion`."""
+    """A pending change to the manifest chain's voters that issues no new certificates (see `promotion`)."""
 
     NOUN = "amendment"
 
@@ -158,7 +157,7 @@ class Amendment(TableRow):
 
 @dataclass(frozen=True, slots=True)
 class ClusterFacts(TableRow):
-    """The cluster's identity. After genesis only the product can be renamed."""
+    """The cluster's identity. After genesis, only the product can change."""
 
     NOUN = "facts"
 
@@ -169,7 +168,7 @@ class ClusterFacts(TableRow):
     schema: int
     realm: str
     founder: str
-    """This is the node id of the first member, which is the only voter at the log's beginning."""
+    """Node id of the first member, which is the only voter at the start of the log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,17 +180,17 @@ class Destruction(TableRow):
     event_id: str
     reason: str
     at: int
-    """This is in milliseconds of cluster time."""
+    """Cluster time of the decision, in milliseconds."""
     recorded: Sequence[str]
-    """These nodes have the tombstone in their archive."""
+    """Ids of the nodes that have the tombstone in their archive."""
     signatures: Mapping[str, Sequence[bytes]]
-    """This maps a node id to [public key (DER), signature of the tombstone's statement]. They are not verified."""
+    """Unverified [public key (DER), signature of the tombstone's statement] by node id."""
     keep_software: bool = False
-    """True if the software that `push` has installed stays on the hosts."""
+    """True if the software installed by `push` stays on the hosts."""
 
 
 def product_name(product: str) -> str:
-    """Return the name without the version: `mail-gateway` for `mail-gateway/4.2`. All members have the same name."""
+    """Return a product's name, which all members share, without its version: `gateway` for `gateway/4.2`."""
     return product.partition("/")[0]
 
 
@@ -216,7 +215,7 @@ def differences(facts: ClusterFacts, product: str, schema: int, realm: str) -> l
 
 
 def rejected(code: str, message: str, *, subject: str = "", remedy: str = "") -> Rejected:
-    """Return a `Rejected` with a stable code of its own."""
+    """Return a `Rejected` error with the given stable `code`."""
     error = Rejected(message, subject=subject, remedy=remedy)
     error.code = code
     return error

@@ -1,20 +1,21 @@
 """Recovery statements: proof that a member now belongs to another cluster.
 
-After a lost quorum a survivor may be recovered as a new cluster. The other members of the old one cannot link with it
-any more, since cluster and certificates differ. So that they need not wait for it, it publishes a statement signed with
-its **old** key, which its former peers know. `RecoveryInquiry` fetches it from members that have no link; it also names
-a cluster that answers in a member's place without one.
+After a lost quorum, a survivor may be recovered as a new cluster. The other members of the old cluster can no longer
+link with it, since its cluster id and certificates differ. So that they do not keep waiting for it, the survivor
+publishes a statement signed with its **old** key, which its former peers know. `RecoveryInquiry` fetches this statement
+from members that have no link. It also reports any cluster that answers at a member's address without a statement.
 
-The members that were given up may still be a quorum: after a planned stop, one host is. So that two histories do not
-grow unnoticed, the recovered node's firewall admits them, and it raises an alarm while one runs. A node that has seen
-the statement accepts no changes until it has left the old cluster, or the recovered member is removed there.
+The members that were given up may still form a quorum: after a planned stop, a single host does. To keep two histories
+from growing unnoticed, the recovered node's firewall admits those members, and the node raises an alarm while any of
+them is running. A node that has seen the statement accepts no changes until it leaves the old cluster, or the recovered
+member is removed from that cluster.
 
-If two members were recovered, each without the other, the earlier recovery gives way for as long as the later one
-answers. Both compare the same two signed times, so exactly one of them accepts changes, whatever their clocks say.
+If two members were recovered independently, the earlier recovery yields for as long as the later one answers. Both
+compare the same two signed timestamps, so exactly one of them accepts changes, whatever their clocks say.
 
-A restored cluster has no old key with which to prove anything, and a host that was put back to a snapshot may not know
-the key of a recovered one. Then the new cluster gives way, for as long as the original says that it accepts changes.
-That is believed only of a host that is on the roster, or has the key of a former member.
+A restored cluster has no old key with which to prove anything, and a host that was rolled back to a snapshot may not
+know the key of a recovered one. In those cases the new cluster yields for as long as the original claims to accept
+changes. That claim is trusted only from a host that is on the roster or has a former member's key.
 """
 
 from __future__ import annotations
@@ -47,48 +48,48 @@ from raftcluster.transport.ports import Address, Links
 log = logging.getLogger("raftcluster.cluster")
 
 STATEMENT: Final = "statement"
-"""The file's name in the data directory, and its key in the greeting."""
+"""Name of the statement's file in the data directory, and its key in the greeting."""
 CONTEXT: Final = "raftcluster-recovered-v1"
 POLL_INTERVAL: Final = 2.0
-"""A member without a link at two looks in a row is asked."""
+"""Seconds between link checks. A member that has no link at two consecutive checks is queried."""
 RETRY_INTERVAL: Final = 5.0
-"""A host is asked again after this time, for which two clusters that reach each other may both accept changes."""
+"""Seconds between queries to a host. Two clusters that can reach each other may both accept changes for this long."""
 GIVEN_UP: Final = "given_up"
-"""This field of `recovered_from` in node.json has the addresses of the other members, by their names.
+"""Field of `recovered_from` in node.json: the addresses of the other members, by name.
 
-It is empty after a recovery that was forced beside a running majority, which is meant to go on. The greeting's field of
-this name says whether it has any.
+It is empty after a recovery that was forced alongside a running majority, which is meant to keep running. The greeting
+has a field of the same name that says whether there are any such members.
 """
 FORMER_KEYS: Final = "former_keys"
-"""This field of `recovered_from` has the id and the hexadecimal pins of each other member, by its name."""
+"""Field of `recovered_from` in node.json: the id and hexadecimal pins of every other member, by name."""
 GIVEN_UP_DAYS: Final = 90
-"""The members that were given up are expected back for this many days. No certificate is valid for longer."""
+"""Days for which members that were given up may still reappear. No certificate is valid for longer."""
 ACCEPTS_CHANGES: Final = "accepts_changes"
-"""This field of the greeting is True if the node has links to a quorum, and does not give way to another cluster."""
+"""Greeting field that is True if the node is linked with a quorum and is not yielding to another cluster."""
 GIVE_WAY_DELAY: Final = 20.0
-"""The original cluster has this long to give way by itself."""
+"""Seconds that the original cluster is given to yield on its own before this one yields to it."""
 _PIN: Final = "pin"
-"""The inquiry adds this field to a greeting that it has received: the fingerprint of the key that the host has used."""
+"""Field that the inquiry adds to a received greeting: the fingerprint of the key that the host used."""
 RECOVERED_MEMBERS: Final = "recovered_members"
-"""This field of node.json keeps what the inquiry has found, so that a restart does not make the node accept changes."""
+"""Field of node.json that persists the inquiry's findings, so that a restart does not resume accepting changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryStatement:
-    """Names the cluster that a node was recovered into."""
+    """A node's declaration that it was recovered as a new cluster."""
 
     former_id: str
-    """The cluster that was given up."""
+    """Id of the cluster that was given up."""
     cluster_id: str
-    """The cluster that goes on with its state."""
+    """Id of the new cluster, which continues with the old one's state."""
     cluster: str
     """Name of the new cluster."""
     node_id: str
-    """The signing node; it keeps its id."""
+    """Id of the signing node, which it keeps in the new cluster."""
     root_hash: bytes
     """SHA-256 of the new cluster's first root certificate."""
     decided_at: int
-    """By the node's wall clock, in seconds since the epoch."""
+    """Time of the recovery by the node's wall clock, in seconds since the epoch."""
 
     def signed(self, key: bytes, certificate: bytes) -> bytes:
         """Sign the statement with a node's key (PEM), and pack it with the certificate that the node is known by."""
@@ -96,9 +97,9 @@ class RecoveryStatement:
 
     @classmethod
     def checked(cls, data: Value, former_id: str, node_id: str, pins: Collection[bytes]) -> Self | None:
-        """Return the statement in `data`, or None if it is no valid one.
+        """Return the statement in `data`, or None if it is invalid.
 
-        It is valid if the member `node_id` of the cluster `former_id` has signed it with one of the keys in `pins`.
+        It is valid if the member `node_id` of the cluster `former_id` signed it with one of the keys in `pins`.
         """
         try:
             values, certificate, signature = unpack(data)
@@ -127,7 +128,7 @@ def public_statement(path: Path, node: Mapping[str, Any]) -> dict[str, Value]:
 
 
 def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Address]:
-    """Return the members that this node's recovery has given up, and that have not joined since, by their names."""
+    """Return the addresses, by name, of the members given up by this node's recovery that have not joined since."""
     recovery = node.get("recovered_from", {})
     if time.time() > recovery.get("decided_at", 0) + GIVEN_UP_DAYS * 86_400:
         return {}
@@ -137,10 +138,10 @@ def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Ad
 
 
 def standing_of(greeting: Mapping[str, Value] | None, cluster_id: str, node_id: str) -> MemberStanding:
-    """Return what the greeting at the address of a member without a link says about it. None means no answer.
+    """Derive an unlinked member's standing from the `greeting` at its address, which is None if nothing answered.
 
-    The signature is not checked, because a host that was put back to a snapshot may not know the key. So the result is
-    only good for advice, which has the operator fetch a token from the member's host.
+    The signature is not checked, because a host that was rolled back to a snapshot may not know the key. The result is
+    therefore only suitable for advice, which tells the operator to fetch a token from the member's host.
     """
     if greeting is None:
         return MemberStanding.SILENT
@@ -160,24 +161,25 @@ class _RecoveredMember(NamedTuple):
 
     name: str
     cluster_id: str
-    """The id of the cluster that it was recovered as."""
+    """Id of the new cluster that the member was recovered as."""
     has_given_up: bool
-    """True unless its operator has asked for two clusters."""
+    """True if the recovery gave up the old cluster, False if the operator asked for two clusters."""
 
 
 class PrevailingHost(NamedTuple):
-    """A host that is no member, and to whose cluster this node gives way."""
+    """A non-member host to whose cluster this node yields."""
 
     standing: MemberStanding
     address: Address
 
 
 class RecoveryInquiry(Background):
-    """Asks members without a link for a recovery statement, over an unauthenticated connection.
+    """Asks members that have no link for a recovery statement, over an unauthenticated connection.
 
-    It also asks the hosts that should be members which cluster they run: those that are listed or were given up.
+    It also checks which cluster runs on each host that should be a member, meaning those on the roster and those that
+    were given up.
 
-    It has a thread of its own, which may wait for hosts that do not answer.
+    Runs on its own thread, which may block on hosts that do not answer.
     """
 
     def __init__(
@@ -191,7 +193,11 @@ class RecoveryInquiry(Background):
         *,
         look_s: float = POLL_INTERVAL,
     ) -> None:
-        """`suspend` gets the reason for which the node must accept no changes, or "". `listed` is the roster."""
+        """Set up the inquiry.
+
+        `suspend` is called with the reason why the node must not accept changes, or "" if it may. `listed` is the
+        roster.
+        """
         super().__init__(f"inquiry-{host.name}", postpone_seconds=look_s)
         self._host = host
         self._links = links
@@ -201,34 +207,34 @@ class RecoveryInquiry(Background):
         self._suspend = suspend
         self._listed = listed
         self._look_s = look_s
+        # Monotonic time of the next query, keyed by a member's id or another host's name.
         self._due: dict[str, float] = {}
-        """The monotonic time of the next question, by the id of a member or the name of another host."""
+        # Members that now belong to another cluster, by id.
         self._recovered = {
             node_id: _RecoveredMember(*fields) for node_id, fields in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
-        """The members that belong to another cluster, by their ids."""
         self.prevailing: dict[str, PrevailingHost] = {}
-        """The hosts that run a later recovery, or the original of this cluster. Any thread may read it."""
+        """Hosts that run a later recovery of this cluster or its original, by name. May be read from any thread."""
+        # For each host, the monotonic time since which it has claimed that the original cluster accepts changes.
         self._original_since: dict[str, float] = {}
-        """The monotonic time since which each host says that the original of this cluster accepts changes."""
         self._standings: dict[str, MemberStanding] = {}
+        # Whether this cluster has the quorum to remove a member.
         self._can_remove = False
-        """True if this cluster has the quorum to remove a member."""
+        # Alarm text for each host that claims to run another cluster. Same keys as `_due`.
         self._other_clusters: dict[str, str] = {}
-        """A text for each host at which another cluster answers, by its own word. The keys are those of `_due`."""
+        # The last answer from each host that should be a member. Valid while `_other_clusters` has a text for it.
         self._outsiders: dict[str, Outsider] = {}
-        """The last answer of each host that should be a member. It counts while `_other_clusters` has a text for it."""
         suspend(self._reason_to_suspend())
         self._abort: Callable[[], None] = lambda: None
 
     def close(self) -> None:
-        """Stop, and abort the current request."""
+        """Stop the inquiry, aborting any request in progress."""
         self._closed.set()
         self._abort()
         super().close()
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes. Any thread may call this."""
+        """Return the messages of the active alarms, by code. May be called from any thread."""
         alarms = {
             "other-cluster": "; ".join(sorted(filter(None, self._other_clusters.copy().values()))),
             "recovered": self._recovered_alarm(),
@@ -236,7 +242,7 @@ class RecoveryInquiry(Background):
         return {code: text for code, text in alarms.items() if text}
 
     def standings(self) -> dict[str, MemberStanding]:
-        """Return the standings of the members that have no link but answer, by their ids. Any thread may call this."""
+        """Return the standings of the members that answer but have no link, by id. May be called from any thread."""
         return {
             node_id: standing
             for node_id, standing in self._standings.copy().items()
@@ -244,7 +250,7 @@ class RecoveryInquiry(Background):
         }
 
     def outsiders(self) -> list[Outsider]:
-        """Return the hosts that should be members, but run another cluster. Any thread may call this."""
+        """Return the hosts that should be members but run another cluster. May be called from any thread."""
         return [outsider for name, outsider in self._outsiders.copy().items() if self._other_clusters.get(name)]
 
     def _recovered_alarm(self) -> str:
@@ -265,7 +271,7 @@ class RecoveryInquiry(Background):
         )
 
     def _reason_to_suspend(self) -> str:
-        """Return the reason for which this node must accept no changes, or "" if there is none."""
+        """Return the reason why this node must not accept changes, or "" if there is none."""
         standings = {}
         for member in self._recovered.values():
             if member.has_given_up:
@@ -284,13 +290,13 @@ class RecoveryInquiry(Background):
         return self._look_s
 
     def _look(self, view: ClusterView, cluster_id: str) -> None:
-        """Ask the members without a link, and the hosts that should be members, as far as their questions are due."""
+        """Query each unlinked member, and each host that should be a member, whose next query is due."""
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: member for node_id, member in view.live().items() if node_id not in linked}
         outside = {name: address for name, address in self._listed.items() if view.named(name) is None}
         outside |= given_up_members(self._node, view)
 
-        # What was found out about a host holds only while that host is still missing or outside.
+        # Findings about a host are valid only while that host is still missing or outside.
         self._keep({node_id: member for node_id, member in self._recovered.items() if node_id in missing})
         self._give_way_to({name: host for name, host in self.prevailing.items() if name in outside})
 
@@ -300,11 +306,11 @@ class RecoveryInquiry(Background):
             has_quorum = quorum.has_quorum()
             away = view.away(quorum.voters)
             self._can_remove = has_quorum and not away
-            for member in away:  # Its partner needs no link to accept changes, so it asks at once.
+            for member in away:  # Its partner accepts changes without a link, so query it immediately.
                 self._due.setdefault(member.node_id, 0.0)
         self._links.describe({ACCEPTS_CHANGES: has_quorum and not self._reason_to_suspend()})
 
-        # A host that has just gone missing is first asked at the next look.
+        # A host that has just gone missing is not queried until the next poll.
         now = time.monotonic()
         self._due = {key: self._due.get(key, now + self._look_s) for key in [*missing, *outside]}
         self._other_clusters = {key: text for key, text in self._other_clusters.items() if key in self._due}
@@ -327,7 +333,7 @@ class RecoveryInquiry(Background):
             self._directory.update_node(**{RECOVERED_MEMBERS: recovered})
 
     def _ask(self, member: Member, cluster_id: str) -> str:
-        """Keep a member's statement. Return a text if another cluster answers in its place without one."""
+        """Query a member and store its statement. Return an alarm text if another cluster answers without one."""
         greeting = self._greeting((member.host, member.port))
         self._standings[member.node_id] = standing_of(greeting, cluster_id, member.node_id)
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
@@ -336,7 +342,7 @@ class RecoveryInquiry(Background):
             recovered = _RecoveredMember(member.name, statement.cluster_id, greeting.get(GIVEN_UP) is True)
             self._keep({**self._recovered, member.node_id: recovered})
             return ""
-        if self._recovered:  # The member has followed the recovered one, so that cluster is no mistake.
+        if self._recovered:  # The member followed the recovered one, so that cluster is not a mistake.
             return ""
         return (
             f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. "
@@ -345,7 +351,7 @@ class RecoveryInquiry(Background):
         )
 
     def _ask_outsider(self, name: str, address: Address, cluster_id: str) -> str:
-        """Return a text if a host that should be a member runs another cluster."""
+        """Query a host that should be a member, and return an alarm text if it runs another cluster."""
         greeting = self._greeting(address)
         others = {other: host for other, host in self.prevailing.items() if other != name}
         if greeting is not None and self._is_later_recovery(name, greeting):
@@ -354,7 +360,7 @@ class RecoveryInquiry(Background):
                 f"{name} was recovered after {self._host.name}, which accepts no changes while {name} runs. "
                 f"{_way_to_move(self._host.name, name)}. To keep this cluster instead, stop {name}, and let it rejoin"
             )
-        # The time counts only while the host says so at every question, and restarts after a break.
+        # The timer runs only while the host makes the claim in every answer, and restarts after an interruption.
         since = self._original_since.pop(name, time.monotonic())
         if greeting is not None and self._is_working_original(name, greeting):
             self._original_since[name] = since
@@ -366,12 +372,12 @@ class RecoveryInquiry(Background):
             return ""
         me = self._host.name
         is_former = greeting["cluster"] == self._node.get("recovered_from", {}).get("cluster_id")
-        # The cluster from which this one was recovered or restored is no rival: one of the two stops accepting changes.
+        # The cluster that this one was recovered or restored from is not a rival: one of the two will yield.
         is_rival = greeting.get(ACCEPTS_CHANGES) is True and not is_former and name not in self._original_since
         self._outsiders[name] = Outsider(name, sockets.text(address), is_rival)
         if is_former:
             return f"{name} still runs the cluster from which {me} was recovered. {_way_to_move(name, me)}"
-        if name not in self._listed and STATEMENT not in greeting:  # The host was put to another use.
+        if name not in self._listed and STATEMENT not in greeting:  # The host was repurposed.
             return ""
         return (
             f"{name} should be a member, but runs another cluster ({printable(greeting['cluster'])[:64]}). "
@@ -380,7 +386,7 @@ class RecoveryInquiry(Background):
         )
 
     def _is_later_recovery(self, name: str, greeting: Mapping[str, Value]) -> bool:
-        """Return True if this host proves that it was recovered from the same cluster as this node, and later."""
+        """Return True if host `name` proves that it was recovered from the same cluster as this node, but later."""
         own = self._node.get("recovered_from", {})
         if name not in own.get(FORMER_KEYS, {}) or not own[GIVEN_UP] or greeting.get(GIVEN_UP) is not True:
             return False
@@ -393,7 +399,7 @@ class RecoveryInquiry(Background):
         return (other.decided_at, other.cluster_id) > (own["decided_at"], self._node["cluster_id"])
 
     def _is_working_original(self, name: str, greeting: Mapping[str, Value]) -> bool:
-        """Return True if this host accepts changes for the cluster from which this one was recovered or restored."""
+        """Return True if host `name` accepts changes for the cluster that this one was recovered or restored from."""
         recovery = self._node.get("recovered_from", {})
         if recovery and not recovery.get(GIVEN_UP):  # The operator has asked for two clusters.
             return False

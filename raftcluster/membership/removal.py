@@ -38,12 +38,12 @@ from raftcluster.membership.tables import FACTS, ClusterView, Commands, Writable
 DOWN_REMEDY: Final = "start them, or remove those first that are gone for good"
 
 
-# ---- checks before the removal
+# ---- checks before a removal
 
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """Holds the engine's voters, and the members that are up, which are this node and its linked peers."""
+    """The Raft engine's voters, and the members that are up (this node and its linked peers)."""
 
     voters: frozenset[str]
     up: frozenset[str]
@@ -53,11 +53,11 @@ class Quorum:
         return len(self.voters & self.up) >= majority(len(self.voters))
 
     def can_lose(self, node_id: str) -> bool:
-        """Return True if a majority of the voters without this one is up."""
+        """Return True if a majority of the voters other than `node_id` is up."""
         return Quorum(self.voters - {node_id}, self.up).has_quorum()
 
     def check_quorum(self, name: str, names: Mapping[str, str]) -> None:
-        """Raise `Rejected`, with the member `name` as its subject, when the cluster has no quorum now."""
+        """Raise `Rejected`, with the member `name` as its subject, if the cluster currently has no quorum."""
         if not self.has_quorum():
             count = len(self.voters)
             needed = majority(len(self.voters))
@@ -70,7 +70,7 @@ class Quorum:
             )
 
     def check_removal(self, node_id: str, names: Mapping[str, str]) -> None:
-        """Raise `Rejected` when the cluster has no quorum now, or would have none without this member."""
+        """Raise `Rejected` if the cluster has no quorum now, or would have none without the member `node_id`."""
         name = names.get(node_id, node_id)
         self.check_quorum(name, names)
         remaining = self.voters - {node_id}
@@ -93,9 +93,9 @@ class Quorum:
     def check_endorsers(
         self, node_id: str, named: Collection[str], awake: Collection[str], names: Mapping[str, str]
     ) -> None:
-        """Raise `Rejected` if too few voters are up to endorse a generation without this member.
+        """Raise `Rejected` if too few voters are up to endorse a generation without the member `node_id`.
 
-        `named` are the voters that the chain of manifests names. If too few of them are `awake` at all, the member
+        `named` are the voters that the manifest chain names. If too few of the others are even `awake`, the member
         itself endorses that generation before it is removed, so it must be up.
         """
         others = (frozenset(named) & frozenset(awake)) - {node_id}
@@ -118,7 +118,7 @@ class Quorum:
             )
 
     def _down(self, nodes: frozenset[str], names: Mapping[str, str]) -> str:
-        """Return the names of those `nodes` that are down, as one string."""
+        """Return the comma-separated names of the `nodes` that are down."""
         return ", ".join(sorted(names.get(node_id, node_id) for node_id in nodes - self.up))
 
 
@@ -139,7 +139,7 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
 
 
 def _leaving(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Begin a removal. Members are removed one at a time, so that two removals cannot add up to a lost quorum."""
+    """Start a removal. Members are removed one at a time, so that two removals cannot add up to a lost quorum."""
     member = _removable(tables, node_id)
     if member is None:
         return None
@@ -152,7 +152,7 @@ def _leaving(tables: WritableClusterTables, time: int, node_id: str) -> Value:
             subject=name,
             remedy="try again when it is done; see `raftcluster members`",
         )
-    # A demotion takes a vote as well. An observer has none, so its removal need not wait for that.
+    # A demotion also takes away a vote. An observer has none, so its removal need not wait for a demotion.
     if tables.demoting() not in ("", node_id) and member.role != "observer":
         raise change_under_way(tables.check_member(tables.demoting()))
     tables.put(FACTS, b"leaving", pack(node_id))
@@ -160,7 +160,7 @@ def _leaving(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 
 
 def change_under_way(member: Member) -> Rejected:
-    """Return the error for a change of members that has to wait until this member has lost its vote."""
+    """Return the error for a membership change that must wait until `member` has lost its vote."""
     return rejected(
         "change-under-way",
         f"{member.name} is being removed or made an observer: one change of members at a time",
@@ -180,13 +180,13 @@ def _removed(tables: WritableClusterTables, time: int, node_id: str) -> Value:
     remove_member(tables, member)
     pending = tables.pending()
     if pending is not None:
-        # The pending generation may have waited only for this member, and can then enter its next phase.
+        # The pending generation may have been waiting only for this member, in which case it can now advance.
         advance(tables, time, without(pending, node_id))
     return None
 
 
 def _removable(tables: WritableClusterTables, node_id: str) -> Member | None:
-    """Return the member with this id, or None if it is removed already. Raises `Rejected` for the only voter."""
+    """Return the member with this id, or None if it was already removed. Raises `Rejected` for the only voter."""
     row = tables.members().get(node_id)
     if row is not None and row.role == "removed":
         return None
@@ -200,27 +200,27 @@ def _removable(tables: WritableClusterTables, node_id: str) -> Member | None:
 
 
 def _endorsed_before(tables: WritableClusterTables, time: int, member: Member) -> int | None:
-    """Return the number of the generation that this member has to endorse before it is removed.
+    """Return the number of the generation that `member` must endorse before it is removed.
 
-    The result is None if the others are enough to endorse. Otherwise the member is noted as leaving with the generation
-    that is collecting requests, or with a new one. That generation does not wait for members that are down, because a
-    removal is never cancelled, and no other one can begin meanwhile.
+    Returns None if the other members suffice to endorse. Otherwise the member is recorded as leaving with the
+    generation that is collecting requests, or with a new one. That generation does not wait for members that are down,
+    because a removal is never canceled and no other removal can start in the meantime.
 
-    Raises `Rejected` if the removal has to wait for the pending generation, or if the member is needed but asleep.
+    Raises `Rejected` if the removal must wait for the pending generation, or if the member is needed but asleep.
     """
     node_id = member.node_id
     others_awake = {other.node_id for other in tables.live_members() if not other.asleep_since} - {node_id}
     pending = tables.pending()
 
     def is_needed(voters: Mapping[str, bytes], excluded: Sequence[str] = ()) -> bool:
-        """Return True if these voters have no majority without the member, when the `excluded` ones do not sign."""
+        """Return True if `voters` lack a majority without the member, assuming that the `excluded` do not sign."""
         return node_id in voters and not is_endorsed(voters, others_awake - set(excluded))
 
-    # The pending manifest cannot be changed any more, and its successor would need this member's endorsement.
+    # The pending manifest can no longer be changed, and its successor would need this member's endorsement.
     if pending is not None and pending.phase == "trust" and is_needed(Manifest.unpack(pending.manifest).voters):
         raise busy(pending)
     if not is_needed(tables.chain_voters()):
-        # The others are enough, except if the pending generation has excluded too many of them.
+        # The other members suffice, unless the pending generation has excluded too many of them.
         if pending is not None and is_needed(tables.chain_voters(), pending.excluded):
             raise busy(pending)
         return None
@@ -245,16 +245,16 @@ COMMANDS: Commands = {"leaving": (_leaving, (str,)), "removed": (_removed, (str,
 
 
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
-    """Return the leader's next actions for a removal. It is called while no change of the voters is uncommitted."""
+    """Return the leader's next actions for a removal. Called only while no change of voters is uncommitted."""
     node_id = view.removing
-    # A member that first endorses the pending generation is removed by that generation.
+    # A member that has to endorse the pending generation first is removed by that generation.
     is_endorsing = view.pending is not None and node_id in view.pending.leaving
     actions: list[Action] = []
     if node_id in local.voters:
         actions.append(RemoveVoter(node_id))
     elif node_id and not is_endorsing:
         actions.append(Propose(["removed", node_id]))
-    # A voter of the engine that is no member any more loses its vote as well.
+    # A Raft voter that is no longer a member also loses its vote.
     for voter in sorted(set(local.voters) - set(view.live())):
         actions.append(RemoveVoter(voter))
     return actions

@@ -1,22 +1,23 @@
-"""Observers, which are members that never vote, and the change of a member between voter and observer.
+"""Observers (members that never vote), and role changes between voter and observer.
 
-An observer is a voter neither of the engine nor in the chain of manifests, so no majority counts it. A host that joins
-with a token of `invite-observer` is one from the start. An observer that is to vote becomes a learner, and `promotion`
-does the rest. A voter that is to be an observer is *demoted*, which is a promotion backwards:
+An observer is not a voter in either the Raft engine or the manifest chain, so it counts toward no majority. A host that
+joins with a token from `invite-observer` is an observer from the start. An observer that is to become a voter first
+becomes a learner, and `promotion` does the rest. A voter that is to become an observer is *demoted*, which is a
+promotion in reverse:
 
-    `Members.set_role`       checks that the others can decide and endorse without the member, and proposes `role`
-    `role`                   makes the member a learner that is not promoted, and notes it as the one being demoted
-    `decide`, on the leader  takes its vote in the engine (`RemoveVoter`), and in the chain (`amend-without`)
-    `demoted`                makes it an observer, when it has neither
+    `Members.set_role`       checks that the others can commit and endorse without the member, and proposes `role`
+    `role`                   makes the member a learner that is not promoted, and records that it is being demoted
+    `decide`, on the leader  removes its vote from the engine (`RemoveVoter`) and from the chain (`amend-without`)
+    `demoted`                makes it an observer once both votes are gone
 
-A cluster that can decide must always be able to endorse. So when the number of voters becomes odd, the chain loses the
+A cluster that can commit must always be able to endorse. So when the number of voters becomes odd, the chain drops the
 member first, and when it becomes even, the engine does.
 
-A generation of certificates never waits for an observer. Each observer keeps a spare key, and a *standing request* for
-it in the tables. A generation begins with these requests, so it has a certificate for every observer, up or down. An
-observer reports nothing meanwhile. It is asleep when the generation comes into force, says `awake` once it presents its
-certificate, and then sends a request for a new spare key. One that was away fetches its certificate by readmission,
-which needs no further generation.
+A certificate generation never waits for an observer. Each observer keeps a spare key, and a *standing request* for that
+key in the tables. A generation starts with these requests, so it has a certificate for every observer, up or down.
+Observers send no reports during a generation. An observer is asleep when the generation comes into force, reports
+`awake` once it presents its certificate, and then sends a request for a new spare key. One that was away fetches its
+certificate through readmission, which needs no further generation.
 """
 
 from __future__ import annotations
@@ -46,20 +47,20 @@ from raftcluster.membership.tables import (
 )
 
 FEATURE: Final = "raftcluster.observers"
-"""All commands of this module belong to this feature."""
+"""The feature that gates all commands in this module."""
 ROLES: Final = ("voter", "observer")
-"""An operator can ask for these roles."""
+"""The roles that an operator can request."""
 
 
 def invitation_verb(observer: bool) -> str:
-    """Return the verb of the command that invites an observer, or a voter. Both have the same arguments."""
+    """Return the verb of the command that invites an observer or a voter. Both commands have the same arguments."""
     return "invite-observer" if observer else "invite"
 
 
 def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -> None:
     """Raise `Rejected` if too few members are up, as this node sees it, to give `member` this role."""
     names = {row.node_id: row.name for row in view.members.values()}
-    if member.role != "learner":  # A change that is under way may always be taken back.
+    if member.role != "learner":  # A change in progress may always be reverted.
         check_nobody_away(view, quorum, "a change of role")
     if role == "voter":
         quorum.check_quorum(member.name, names)
@@ -83,9 +84,9 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
 
 
 def is_temporary(refusal: Rejected, view: ClusterView) -> bool:
-    """Return True if a change of role, proposed with this view, was refused only because of a step that is under way.
+    """Return True if a role change, proposed based on `view`, was refused only because of a step in progress.
 
-    Such a step is a pending generation, or the amendment that names a member which has just got its vote.
+    Such a step is a pending generation, or the amendment that names a newly promoted member.
     """
     if refusal.code == "endorsement-needed":
         voters = [node_id for node_id, member in view.members.items() if member.role in ("voter", "learner")]
@@ -109,14 +110,14 @@ def _invite_observer(
 ) -> Value:
     """Store the public half of a token with which a host joins as an observer. Returns its expiry in cluster time."""
     expires = store_invitation(tables, time, token_id, public_key, name, life_s, addresses)
-    # Ids whose invitations are forgotten are dropped here, so that the list does not grow.
+    # Drop the ids of deleted invitations here, so that the list does not keep growing.
     remembered = {other_id for other_id in tables.observer_tokens() if tables.invitation(other_id) is not None}
     tables.put(FACTS, OBSERVER_TOKENS, pack(sorted({*remembered, token_id})))
     return expires
 
 
 def _role(tables: WritableClusterTables, time: int, node_id: str, role: str) -> Value:
-    """Begin to give a member another role. Returns False if it has that role already, or is on its way to it."""
+    """Start changing a member's role. Return False if it already has that role or is on its way to it."""
     member = tables.check_member(node_id)
     if role not in ROLES:
         raise rejected("bad-role", f"{role[:80]!a} is no role", subject=member.name, remedy="say voter or observer")
@@ -128,7 +129,7 @@ def _role(tables: WritableClusterTables, time: int, node_id: str, role: str) -> 
     if role == "observer":
         _begin_demotion(tables, member)
     elif is_demoted:
-        # The demotion is taken back. The member is a learner, so `promotion` gives it its vote again.
+        # Cancel the demotion. The member is a learner, so `promotion` restores its vote.
         tables.delete(FACTS, DEMOTING)
         tables.delete(FACTS, b"amendment")
     else:
@@ -139,7 +140,7 @@ def _role(tables: WritableClusterTables, time: int, node_id: str, role: str) -> 
 
 
 def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
-    """Note that a member is to lose its vote.
+    """Record that a member is to lose its vote.
 
     Members are demoted or removed one at a time, so that two changes cannot add up to a lost quorum.
     """
@@ -151,7 +152,7 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
     _check_no_generation(tables)
     for other in tables.live_members():
         if other.role == "learner" and other.node_id in tables.chain_voters() and other.node_id != member.node_id:
-            # The smaller chain would need the endorsement of a member that the engine does without.
+            # The smaller chain would need the endorsement of a member that the engine does not need for a quorum.
             raise rejected(
                 "change-under-way",
                 f"{other.name} is about to become a voter: one change of members at a time",
@@ -159,7 +160,7 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
                 remedy="try again when it votes, or remove it; see `raftcluster members`",
             )
     tables.check_room_for_observer(member.name)
-    # This call is only a check that the remaining voters could endorse. The chain is amended later.
+    # Called only to check that the remaining voters could endorse. The chain is amended later.
     _chain_without(tables, member.node_id)
     tables.put_member(replace(member, role="learner"))
     tables.put(FACTS, DEMOTING, pack(member.node_id))
@@ -168,13 +169,13 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
 
 
 def _check_no_generation(tables: ClusterTables) -> None:
-    """Raise `Rejected` while a generation is pending, because its manifest and its waits depend on the roles."""
+    """Raise `Rejected` while a generation is pending, because its manifest and whom it awaits depend on roles."""
     if (pending := tables.pending()) is not None:
         raise busy(pending)
 
 
 def _chain_without(tables: ClusterTables, node_id: str) -> dict[str, bytes]:
-    """Return the chain's voters without this one. Raises `Rejected` if too few of them are awake to endorse."""
+    """Return the chain's voters without `node_id`. Raises `Rejected` if too few of them are awake to endorse."""
     remaining = {voter: pin for voter, pin in tables.chain_voters().items() if voter != node_id}
     members = [member for member in tables.live_members() if member.node_id in remaining]
     awake_ids = [member.node_id for member in members if not member.asleep_since]
@@ -192,7 +193,7 @@ def _check_demoting(tables: ClusterTables, node_id: str) -> Member:
 
 
 def _amend_without(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Begin an amendment that takes the demoted member out of the chain. Returns its number, or None for no change."""
+    """Start an amendment that drops the demoted member from the chain. Return its number, or None for no change."""
     _check_demoting(tables, node_id)
     if node_id not in tables.chain_voters() or tables.amendment() is not None:
         return None
@@ -200,21 +201,21 @@ def _amend_without(tables: WritableClusterTables, time: int, node_id: str) -> Va
 
 
 def _demoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Make the demoted member an observer. The leader has seen that it is no voter of the engine."""
+    """Make the demoted member an observer. The leader has verified that it is no longer a Raft voter."""
     member = _check_demoting(tables, node_id)
     if node_id in tables.chain_voters():
         raise rejected("out-of-order", f"the chain still names {member.name} as a voter", subject=member.name)
     tables.put_member(replace(member, role="observer"))
-    tables.put_standing(node_id, None)  # If it was an observer before, the key of that request is gone.
+    tables.put_standing(node_id, None)  # If it was an observer before, the key for its old request is gone.
     tables.delete(FACTS, DEMOTING)
     return None
 
 
 def _standing(tables: WritableClusterTables, time: int, node_id: str, newest: int, request: bytes) -> Value:
-    """Store the request by which an observer gets its next certificates.
+    """Store the standing request from which an observer's next certificates are issued.
 
-    `newest` is the greatest number of a generation that the observer knew. A request that arrives after a later one has
-    begun is refused, because the observer may have deleted its key by now.
+    `newest` is the highest generation number that the observer knew. A request that arrives after a later generation
+    has started is refused, because the observer may have deleted its key by then.
     """
     member = tables.check_member(node_id)
     if member.role != "observer" or newest != tables.read_number("last"):
@@ -235,13 +236,13 @@ COMMANDS: Commands = {
 
 
 def is_chain_first(named: Collection[str], node_id: str) -> bool:
-    """Return True if the chain, which has the `named` voters, must lose this member before the engine does."""
+    """Return True if the chain, whose voters are `named`, must drop `node_id` before the Raft engine does."""
     return node_id in named and len(named) % 2 == 0
 
 
 def decide(view: ClusterView, local: NodeState) -> list[Action]:
-    """Return the leader's next actions for a demotion. It is called while no change of the voters is uncommitted."""
-    # A leader whose tables were behind may have given a vote to a learner that was an observer by then.
+    """Return the leader's next actions for a demotion. Called only while no change of voters is uncommitted."""
+    # A leader with stale tables may have promoted a learner that had already become an observer.
     if voting := sorted(view.observers() & set(local.voters)):
         return [RemoveVoter(voting[0])]
     node_id = view.demoting

@@ -1,4 +1,4 @@
-"""Reads the members from a data directory, for the advice of a node that does not run."""
+"""Operator advice for a stopped node, based on the members recorded in its data directory."""
 
 from __future__ import annotations
 
@@ -37,18 +37,21 @@ class RollbackEvidence(Protocol):
 
 
 class _PeerAnswer(NamedTuple):
-    """What a stopped node has learnt by dialling one peer."""
+    """What a stopped node learned by dialing one peer."""
 
     standings: dict[str, MemberStanding]
-    """Maps names to standings. The peer may also know that the asking node was removed."""
+    """Standings by member name. May include the asking node, for example if the peer knows that it was removed."""
     last_index: int | None = None
-    """The peer's log ends at this index. It is given only for a peer without a leader, whose log stands still."""
+    """The last index of the peer's log. Set only for a peer without a leader, whose log is not growing."""
     receipt: dict[str, int] | None = None
-    """This is the peer's own receipt. It is given only for a peer with a leader, whose log goes on growing."""
+    """The peer's own receipt. Set only for a peer with a leader, whose log keeps growing."""
 
 
 def stored_launcher(path: Path, node: Mapping[str, Any], *, has_app: bool = False) -> Launcher:
-    """Return the launcher of the node in `path`, whose node.json is `node`. Another product has classes of its own."""
+    """Return the launcher for the node in `path`, whose node.json is `node`.
+
+    A product other than raftcluster is assumed to have classes of its own.
+    """
     has_app = has_app or product_name(node["product"]) != product_name(PRODUCT)
     return Launcher.find(path, node["name"], app=SOME_APP if has_app else "")
 
@@ -63,11 +66,11 @@ def stored_step(
     evidence: RollbackEvidence | None = None,
     is_unreadable: bool = False,
 ) -> Step:
-    """Return the next step for a node that cannot take part, because it has the standing `own`.
+    """Return the next step for a node that cannot participate because of its standing `own`.
 
-    `node` is node.json. With `ask` the other members are dialled, which may take some seconds. Otherwise they are taken
-    to be up. This reads neither the log nor the tables, so it needs no lock. `evidence` is what the node's rollback
-    detector has saved. This node's data `is_unreadable` if its tables or its log cannot be opened.
+    `node` is the content of node.json. If `ask` is true, the other members are dialed, which may take several seconds.
+    Otherwise they are assumed to be up. Reads neither the log nor the tables, so it needs no lock. `evidence` is what
+    the node's rollback detector saved. `is_unreadable` means that the node's tables or log cannot be opened.
     """
     me = node["name"]
     keystore = Keystore(directory, node["cluster_id"], node["node_id"])
@@ -86,7 +89,7 @@ def stored_step(
         for name, standing in answer.standings.items():
             if standings[name] is not MemberStanding.REMOVED:
                 standings[name] = standing
-        # An excluded node never links again, so it cannot show a member that it was put back as well.
+        # An excluded node never links again, so it has no other way to reveal that a member was rolled back too.
         if answer.last_index is not None and answer.last_index < promised.get(node_id, 0):
             standings[names[node_id]] = MemberStanding.DAMAGED
             has_less = answer.last_index < promised.get(node["node_id"], 0)
@@ -117,7 +120,7 @@ def stored_step(
 
 
 def _forked_peers(me: str, evidence: RollbackEvidence, answers: Mapping[str, _PeerAnswer]) -> list[str]:
-    """Return the ids of the peers that go on without changes which this node still has."""
+    """Return the ids of the peers that have moved on without changes that this node still has."""
     receipts = {peer: answer.receipt for peer, answer in answers.items() if answer.receipt is not None}
     if any(evidence.has_lost_entries_of(me, peer, receipt) for peer, receipt in receipts.items()):
         return list(receipts)  # Members that follow one leader have the same history.
@@ -125,10 +128,10 @@ def _forked_peers(me: str, evidence: RollbackEvidence, answers: Mapping[str, _Pe
 
 
 def _ask_all(peers: Sequence[Peer], node: Mapping[str, Any], keystore: Keystore) -> dict[str, _PeerAnswer]:
-    """Ask all peers at once, and return their answers by id. One that misses the deadline of a call is silent."""
+    """Query all peers concurrently and return their answers by id. A peer that times out counts as silent."""
     pool = ThreadPool(len(peers), "raftcluster-situation")
     questions = {peer: pool.submit(_ask, peer, node, keystore) for peer in peers}
-    pool.shutdown(wait=False)  # A look-up of a name cannot be interrupted, so its thread is left behind.
+    pool.shutdown(wait=False)  # A DNS lookup cannot be interrupted, so its thread is abandoned.
     wait(questions.values(), limits.CALL_SECONDS)
     return {
         peer.node_id: question.result() if question.done() else _PeerAnswer({peer.label: MemberStanding.SILENT})
@@ -137,10 +140,10 @@ def _ask_all(peers: Sequence[Peer], node: Mapping[str, Any], keystore: Keystore)
 
 
 def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer:
-    """Dial a peer, and return what this shows.
+    """Dial a peer, and return what can be learned from it.
 
-    If the peer's certificates are later than this node's, the key of this node may have been replaced, so that only a
-    token is sure to admit it.
+    If the peer's certificates are newer than this node's, this node's key may have been replaced, in which case only a
+    token is certain to admit it.
     """
     origin = node["listen"][0]
     try:
@@ -150,7 +153,7 @@ def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer
         if standing is not MemberStanding.OUTSIDE:
             return _PeerAnswer({peer.label: standing})
         _, their_generation = root_subject(greeting["root"])
-        # The question is public, and the program's state machines are not known here.
+        # The query is public, and the application's state machines are not known here, so echo the peer's.
         hello = {key: greeting.get(key) for key in ("product", "schema")}
         with closing(dial_untrusted(peer.address, hello, origin=origin)) as stream:
             stream.receive()

@@ -1,7 +1,7 @@
-"""Reads, checks and writes the rows of the state machine `cluster`.
+"""Typed access to the rows of the `cluster` state machine, and validation of its commands' arguments.
 
-`ClusterTables` reads single rows, and `WritableClusterTables` adds the writes for `apply`. A `ClusterView` is a copy of
-the tables at one moment, from which code outside `apply` decides.
+`ClusterTables` reads individual rows, and `WritableClusterTables` adds the writes for `apply`. A `ClusterView` is a
+point-in-time copy of the tables, on which code outside `apply` bases its decisions.
 """
 
 from __future__ import annotations
@@ -34,38 +34,38 @@ GENERATION: Final = "generation"
 FACTS: Final = "facts"
 CHAIN: Final = "chain"
 FORMER_PRODUCT: Final = b"former-product"
-"""This key in `facts` has the product's former name while the product is being renamed."""
+"""Key in `facts` for the product's former name, while the product is being renamed."""
 DEMOTING: Final = b"demoting"
-"""This key in `facts` has the id of the member that is being made an observer."""
+"""Key in `facts` for the id of the member that is being demoted to observer."""
 STANDING: Final = b"standing"
-"""This key in `facts` has the standing certificate requests of the observers."""
+"""Key in `facts` for the observers' standing certificate requests."""
 OBSERVER_TOKENS: Final = b"observer-tokens"
-"""This key in `facts` has the ids of the tokens with which hosts join as observers."""
+"""Key in `facts` for the ids of the tokens with which hosts join as observers."""
 
 MAX_INVITATIONS: Final = 256
-"""So many tokens are remembered, used and expired ones included. That bounds the scan that an invitation makes."""
+"""Maximum number of tokens kept, including used and expired ones. Bounds the scan that each invitation makes."""
 MAX_OLD_GENERATIONS: Final = 16
-"""So many generations are remembered for operators. Nodes find what they need of older ones in the chain."""
+"""Number of old generations kept for operators. Nodes find what they need from older ones in the chain."""
 MAX_CHAIN_LINKS: Final = 512
-"""So many links of the chain are kept, which is enough for years of renewals.
+"""Maximum number of links kept in the manifest chain, enough for years of renewals.
 
 A token or node that knows only an older link cannot follow the chain.
 """
 MAX_REMOVED_MEMBERS: Final = 1_000
-"""So many removed members are remembered."""
+"""Maximum number of removed members kept on record."""
 TEXT_BYTES: Final = 1_024
 REQUEST_BYTES: Final = 8_192
 CERTIFICATE_BYTES: Final = 8_192
 
 Commands = Mapping[str, tuple[Callable[..., Value], tuple[object, ...]]]
-"""Maps each verb to its handler and to the types of its arguments. The call is `handler(tables, time, *arguments)`."""
+"""A command table: each verb's handler and argument types. Called as `handler(tables, time, *arguments)`."""
 
 R = TypeVar("R", bound=TableRow)
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")
 
 
 class ClusterTables:
-    """Reads the rows as objects. The methods whose names begin with `check_` raise `Rejected`."""
+    """Reads rows of the cluster's tables as objects. The `check_*` methods raise `Rejected`."""
 
     def __init__(self, tables: ReadTables) -> None:
         self.get = tables.get
@@ -76,12 +76,12 @@ class ClusterTables:
         return None if row is None else kind.unpack(row)
 
     def read_number(self, name: str) -> int:
-        """Return a number from the table `facts`, or 0 if it is not set."""
+        """Return a number from the `facts` table, or 0 if it is not set."""
         row = self.get(FACTS, name.encode())
         return 0 if row is None else int(unpack(row))
 
     def facts(self) -> ClusterFacts | None:
-        """Return the cluster's facts, or None before the command `genesis`."""
+        """Return the cluster's facts, or None before the `genesis` command."""
         return self._read(FACTS, b"cluster", ClusterFacts)
 
     def destruction(self) -> Destruction | None:
@@ -97,7 +97,7 @@ class ClusterTables:
         return self._live_member_id(DEMOTING)
 
     def _live_member_id(self, key: bytes) -> str:
-        """Return the node id that this key in `facts` has, or "" if it names no live member."""
+        """Return the node id stored under `key` in `facts`, or "" if that is not a live member."""
         row = self.get(FACTS, key)
         node_id = "" if row is None else str(unpack(row))
         member = self.member(node_id) if node_id else None
@@ -112,7 +112,7 @@ class ClusterTables:
         return [] if row is None else list(unpack(row))
 
     def standing(self) -> dict[str, bytes]:
-        """Return the request by which each observer gets its next certificate, by node id. See `roles`."""
+        """Return each observer's standing request for its next certificate, by node id (see `roles`)."""
         row = self.get(FACTS, STANDING)
         return {} if row is None else dict(unpack(row))
 
@@ -131,35 +131,35 @@ class ClusterTables:
         return {member.node_id: member for member in members}
 
     def live_members(self) -> list[Member]:
-        """Return the members that are not removed, in the order of their ids. They need not be up."""
+        """Return the members that have not been removed, ordered by id. They are not necessarily up."""
         return [member for member in self.members().values() if member.role != "removed"]
 
     def invitations(self) -> list[Invitation]:
-        """Return all invitations that are remembered."""
+        """Return all stored invitations."""
         return [Invitation.unpack(value) for _, value in self.scan(TOKENS, limit=MAX_INVITATIONS)]
 
     def invitation(self, token_id: str) -> Invitation | None:
-        """Return the invitation with this token, if it is remembered."""
+        """Return the invitation for `token_id`, or None if it is not stored."""
         return self._read(TOKENS, token_id.encode(), Invitation)
 
     def generation(self, number: int) -> Generation | None:
-        """Return the generation with this number, if it is remembered."""
+        """Return the generation with this number, or None if it is not stored."""
         return self._read(GENERATION, number.to_bytes(4, "big"), Generation)
 
     def active(self) -> Generation | None:
-        """Return the generation in force, or None before the command `genesis`."""
+        """Return the generation in force, or None before the `genesis` command."""
         return self.generation(self.read_number("active"))
 
     def pending(self) -> Generation | None:
-        """Return the generation that is being introduced, if there is one."""
+        """Return the generation that is being rolled out, if there is one."""
         return self.generation(self.read_number("pending"))
 
     def generations(self) -> list[Generation]:
-        """Return the generations that are remembered, the oldest first."""
+        """Return the stored generations, oldest first."""
         return [Generation.unpack(value) for _, value in self.scan(GENERATION, limit=2 * MAX_OLD_GENERATIONS)]
 
     def reported(self) -> dict[str, list[str]]:
-        """Return the features that each member's program supports, by node id. See `features`."""
+        """Return the features that each member's application supports, by node id (see `features`)."""
         row = self.get(FACTS, b"features")
         return {} if row is None else dict(unpack(row))
 
@@ -169,7 +169,7 @@ class ClusterTables:
         return [] if row is None else list(unpack(row))
 
     def product_names(self) -> list[str]:
-        """Return the present and the former name of the product, or no name unless it is being renamed."""
+        """Return the product's current and former names while it is being renamed, and an empty list otherwise."""
         former = self.get(FACTS, FORMER_PRODUCT)
         facts = self.facts()
         if former is None or facts is None:
@@ -177,7 +177,7 @@ class ClusterTables:
         return [product_name(facts.product), str(unpack(former))]
 
     def head(self) -> ManifestLink | None:
-        """Return the newest link of the chain of manifests, or None before the command `genesis`."""
+        """Return the newest link of the manifest chain, or None before the `genesis` command."""
         return self._read(CHAIN, self.read_number("head").to_bytes(8, "big"), ManifestLink)
 
     def chain_voters(self) -> dict[str, bytes]:
@@ -186,7 +186,7 @@ class ClusterTables:
         return {} if head is None else dict(head.content().voters)
 
     def links(self) -> list[ManifestLink]:
-        """Return the chain of manifests, the oldest link first."""
+        """Return the manifest chain, oldest link first."""
         return [ManifestLink.unpack(value) for _, value in self.scan(CHAIN, limit=MAX_CHAIN_LINKS + 1)]
 
     def amendment(self) -> Amendment | None:
@@ -194,7 +194,7 @@ class ClusterTables:
         return self._read(FACTS, b"amendment", Amendment)
 
     def check_name_free(self, name: str) -> None:
-        """Raise `Rejected` when a member has this name."""
+        """Raise `Rejected` if a member already has this name."""
         if any(member.name == name for member in self.live_members()):
             raise rejected(
                 "name-taken",
@@ -204,13 +204,13 @@ class ClusterTables:
             )
 
     def check_address_free(self, host: str, port: int, node_id: str) -> None:
-        """Raise `Rejected` when another member has this address."""
+        """Raise `Rejected` if a member other than `node_id` already has this address."""
         for member in self.live_members():
             if member.node_id != node_id and (member.host, member.port) == (host, port):
                 raise rejected("address-taken", f"a member is at {host}:{port} already", subject=f"{host}:{port}")
 
     def check_room_for_voter(self, name: str) -> None:
-        """Raise `Rejected` when the cluster has as many voters and learners as it may have."""
+        """Raise `Rejected` if the cluster already has the maximum number of voters and learners."""
         voters_and_learners = [member for member in self.live_members() if member.role != "observer"]
         if len(voters_and_learners) >= limits.VOTERS:
             raise rejected(
@@ -221,8 +221,8 @@ class ClusterTables:
             )
 
     def check_room_for_observer(self, name: str) -> None:
-        """Raise `Rejected` when the cluster has as many observers as it may have."""
-        # A member that is being demoted has its place among the observers already.
+        """Raise `Rejected` if the cluster already has the maximum number of observers."""
+        # A member that is being demoted already counts as an observer.
         if len(self.observers()) + bool(self.demoting()) >= limits.OBSERVERS:
             raise rejected(
                 "full",
@@ -247,7 +247,7 @@ class ClusterTables:
 
 
 class WritableClusterTables(ClusterTables):
-    """Reads and writes the rows within `apply`."""
+    """Reads and writes rows of the cluster's tables inside `apply`."""
 
     def __init__(self, tables: Tables) -> None:
         super().__init__(tables)
@@ -263,7 +263,7 @@ class WritableClusterTables(ClusterTables):
         self.put(MEMBERS, member.node_id.encode(), member.pack())
 
     def put_standing(self, node_id: str, request: bytes | None) -> None:
-        """Store the standing request of a member, or delete it. Those of members that are gone are dropped."""
+        """Store a member's standing request, or delete it if `request` is None. Also drops those of former members."""
         other_ids = {member.node_id for member in self.live_members()} - {node_id}
         requests = {other_id: pem for other_id, pem in self.standing().items() if other_id in other_ids}
         if request is not None:
@@ -289,42 +289,42 @@ class WritableClusterTables(ClusterTables):
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """Holds the tables at one moment, without the invitations. Pass `ClusterView.read` to `Host.query` to get one."""
+    """A point-in-time copy of the tables, without invitations. Pass `ClusterView.read` to `Host.query` for one."""
 
     facts: ClusterFacts | None
     revision: int
-    """This counts the applied commands. It tells which of two views is newer, also across restarts."""
+    """Number of commands applied. Shows which of two views is newer, even across restarts."""
     members: dict[str, Member]
     active: Generation | None
     pending: Generation | None
     destruction: Destruction | None
     time: int
-    """This is the cluster time in milliseconds."""
+    """Cluster time in milliseconds."""
     removing: str = ""
-    """This is the node id of the member that is being removed, or "" if there is none."""
+    """Node id of the member that is being removed, or "" if there is none."""
     head: ManifestLink | None = None
-    """This is the newest link of the chain of manifests."""
+    """The newest link of the manifest chain."""
     amendment: Amendment | None = None
     aborted: int = 0
-    """At this cluster time a generation was last aborted. It is 0 if none ever was."""
+    """Cluster time at which a generation was last aborted, or 0 if none ever was."""
     newest: int = 0
-    """This is the greatest number that any generation has had."""
+    """The highest generation number used so far."""
     reported: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """This maps each node id to the features that the member has reported."""
+    """The features that each member has reported, by node id."""
     enabled: Sequence[str] = ()
-    """These features are enabled."""
+    """The enabled features."""
     invited: int = 0
-    """While a generation collects joiners, this counts the open invitations, whose hosts may join with it as well."""
+    """While a generation collects joiners, the number of open invitations, whose hosts may join in it too."""
     products: Sequence[str] = ()
-    """The product may have these names while it is being renamed."""
+    """The product's valid names while it is being renamed."""
     demoting: str = ""
-    """This is the node id of the member that is being made an observer, or "" if there is none."""
+    """Node id of the member that is being demoted to observer, or "" if there is none."""
     standing: Mapping[str, bytes] = field(default_factory=dict)
-    """This maps each member that is or was an observer to its standing certificate request."""
+    """The standing certificate request of each member that is or was an observer, by node id."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
-        """Read all tables."""
+        """Build a view from the current tables."""
         cluster = ClusterTables(tables)
         pending = cluster.pending()
         invited = 0
@@ -354,7 +354,7 @@ class ClusterView:
         )
 
     def live(self) -> dict[str, Member]:
-        """Return the members that are not removed, by node id. They need not be up."""
+        """Return the members that have not been removed, by node id. They are not necessarily up."""
         return {node_id: member for node_id, member in self.members.items() if member.role != "removed"}
 
     def observers(self) -> set[str]:
@@ -366,20 +366,21 @@ class ClusterView:
         return {} if self.head is None else self.head.content().voters
 
     def minted_generations(self) -> list[Generation]:
-        """Return the generation in force, followed by the pending one if that has its root already."""
+        """Return the generation in force, followed by the pending one if it has been minted."""
         generations = (self.active, self.pending)
         return [generation for generation in generations if generation is not None and generation.root]
 
     def awaited(self) -> set[str]:
-        """Return the members that the pending generation waits for: all that take part, except for the observers."""
+        """Return the members that the pending generation waits for: all participants except observers."""
         return set() if self.pending is None else set(self.pending.members) - self.observers()
 
     def away(self, voters: Collection[str]) -> list[Member]:
-        """Return the member that has given up its vote for a stop, if the engine's `voters` have none but its partner.
+        """Return the member that gave up its vote for a planned stop, if its partner is the only one of `voters`.
 
-        The result has one member at most. `raftcluster.node.planned_stop` describes this state.
+        `voters` are the Raft engine's voters. The list has at most one member. `raftcluster.node.planned_stop`
+        describes this state.
         """
-        # Such a member is still a voter by its row, but no longer in the engine.
+        # Such a member is still a voter according to its row, but no longer in the engine.
         by_row = [member for member in self.members.values() if member.role == "voter"]
         if len(by_row) != 2 or len(voters) != 1:
             return []
@@ -400,13 +401,14 @@ class ClusterView:
         return None
 
 
-# ---- checks of arguments
+# ---- argument validation
 
 
 def of_kind(value: Value, kind: object) -> bool:
-    """Return True if the value is of this type.
+    """Return True if `value` has type `kind`.
 
-    Unlike for `isinstance`, a bool is no int. A string must also be short, because its UTF-8 may become a key or a row.
+    Unlike with `isinstance`, a bool is not an int. A string must also be short, because its UTF-8 encoding may become a
+    key or a row.
     """
     if isinstance(value, bool):
         return kind is bool
@@ -416,20 +418,20 @@ def of_kind(value: Value, kind: object) -> bool:
 
 
 def expect(values: Value, kinds: tuple[type, ...]) -> list[Value]:
-    """Return `values`. Raises `Rejected` unless it is a list of exactly these types."""
+    """Return `values`. Raises `Rejected` unless it is a list whose items have exactly the types in `kinds`."""
     if not isinstance(values, list) or len(values) != len(kinds) or not all(map(of_kind, values, kinds)):
         raise rejected("malformed", "malformed arguments")
     return values
 
 
 def check_name(name: str) -> None:
-    """Raise `Rejected` unless it is a host name in lower case."""
+    """Raise `Rejected` unless `name` is a lowercase host name."""
     if len(name) > limits.NAME_BYTES or not _NAME.fullmatch(name):
         raise rejected("bad-name", f"{name[:80]!a} is no host name in lower case", subject=name[:80])
 
 
 def check_address(host: str, port: int) -> None:
-    """Raise `Rejected` for an address that cannot be dialled."""
+    """Raise `Rejected` if the address is malformed and so cannot be dialed."""
     if not 1 <= len(host) <= limits.NAME_BYTES or not host.isascii() or not host.isprintable() or " " in host:
         raise rejected("bad-address", f"{host[:80]!a} is no host", subject=host[:80])
     if not 1 <= port <= 65_535:

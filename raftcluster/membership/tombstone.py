@@ -1,12 +1,13 @@
-"""A tombstone proves that a cluster was destroyed. A majority of the voters has signed it with their node keys.
+"""Tombstones: proof that a cluster was destroyed, signed by a majority of the voters with their node keys.
 
-A tombstone is public and proves itself offline: it carries the chain of manifests, which a node that was down follows
-from the last manifest that it knows, whatever generations it has missed. Each host keeps it outside the data directory:
+A tombstone is public and can be verified offline. It carries the manifest chain, which a node that was down follows
+from the last manifest that it knows, however many generations it missed. Each host keeps the tombstone outside the data
+directory:
 
     <archive>/<cluster id>.tombstone     a `Tombstone`
     <archive>/<cluster id>.events.log    the node's events up to the last step of its teardown
 
-Both are durable before anything is removed. `storage.directory.archive` says where the archive is.
+Both files are durable before anything is removed. `storage.directory.archive` returns the archive's location.
 """
 
 from __future__ import annotations
@@ -36,35 +37,35 @@ log = logging.getLogger("raftcluster.cluster")
 CONTEXT: Final = "raftcluster-tombstone-v1"
 TOMBSTONE: Final = "tombstone"
 DESTROYED: Final = "cluster-destroyed"
-"""This is the name of the event."""
+"""Name of the event that records the destruction."""
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f-]{36}")
 
 
 @dataclass(frozen=True, slots=True)
 class DestructionStatement(TableRow):
-    """Is the signed part of a tombstone."""
+    """The signed part of a tombstone."""
 
     NOUN = "statement"
 
     context: str
-    """This is always `CONTEXT`."""
+    """Always `CONTEXT`."""
     cluster_id: str
     cluster: str
     event_id: str
-    """This id is the same in the event log of every node."""
+    """Id of the destruction event, which is the same in every node's event log."""
     reason: str
     decided: int
-    """The destruction was decided at this cluster time, in milliseconds."""
+    """Cluster time at which the destruction was decided, in milliseconds."""
     head: bytes
-    """This is the digest of the chain's newest link, whose voters sign."""
+    """Digest of the chain's newest link, whose voters sign the statement."""
     members: Mapping[str, Sequence[Value]]
-    """This maps each node id to [name, host, port]."""
+    """[name, host, port] by node id."""
     keep_software: bool
-    """True if the software that `push` has installed stays on the hosts."""
+    """True if the software installed by `push` stays on the hosts."""
 
     @classmethod
     def of_view(cls, view: ClusterView) -> Self:
-        """Return the statement of a cluster that is being destroyed. It is equal on every node, as nothing changes."""
+        """Build the statement for a cluster being destroyed. It is the same on all nodes, as the tables are frozen."""
         assert view.facts is not None and view.destruction is not None and view.head is not None
         decided = view.destruction
         members = {member.node_id: [member.name, member.host, member.port] for member in view.live().values()}
@@ -100,11 +101,11 @@ class Tombstone:
 
     statement: bytes
     signatures: Mapping[str, Sequence[bytes]]
-    """This maps each node id to [public key (DER), its signature of the statement]."""
+    """[public key (DER), signature of the statement] by node id."""
     links: Sequence[ManifestLink]
 
     def pack(self) -> bytes:
-        """Return the tombstone as it is stored and sent."""
+        """Serialize the tombstone for storage and transmission."""
         return pack([CONTEXT, self.statement, dict(self.signatures), [link.values() for link in self.links]])
 
     @classmethod
@@ -133,10 +134,10 @@ class Tombstone:
         return DestructionStatement.read(self.statement)
 
     def verify(self, known: ManifestLink, cluster_id: str) -> DestructionStatement:
-        """Return the statement, if it proves to a node that knows the link `known` that its cluster was destroyed.
+        """Verify from the trusted link `known` that the cluster `cluster_id` was destroyed, and return the statement.
 
-        Raises `Rejected`: `tombstone-other` (another cluster's), `tombstone-unsigned` (signed by less than a majority),
-        or the codes of `manifest_chain` when the chain does not follow from `known`.
+        Raises `Rejected` with the code `tombstone-other` (it is for another cluster), `tombstone-unsigned` (signed by
+        less than a majority), or a code from `manifest_chain` if the chain does not follow from `known`.
         """
         statement = self.content()
         if statement.cluster_id != cluster_id:
@@ -173,9 +174,10 @@ def signature(key: bytes, statement: bytes) -> list[bytes]:
 
 
 class Archive:
-    """The archive at `folder`. Any thread may read it, but only one may write.
+    """The tombstones and event logs of destroyed clusters, stored in `folder`.
 
-    Writing raises `OSError`. A file that cannot be read or is damaged counts as missing, and is logged.
+    Any thread may read the archive, but only one may write to it. Writing raises `OSError`. An unreadable or damaged
+    file is logged and treated as missing.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -190,7 +192,7 @@ class Archive:
         return self.folder / f"{cluster_id}.{TOMBSTONE}"
 
     def keep(self, cluster_id: str, tombstone: bytes) -> None:
-        """Store a tombstone. Storing it again does no harm."""
+        """Store a tombstone. Idempotent."""
         self._write(self.tombstone(cluster_id), tombstone)
 
     def copy_events(self, cluster_id: str, directory: Path) -> None:
@@ -200,7 +202,7 @@ class Archive:
         if directory / EVENTS not in log_files:
             return
         recorded = b"".join(map(read_file, log_files))
-        # A copy that begins with these events stays: an interrupted teardown may have written more to it alone.
+        # Keep a copy that starts with these events: an interrupted teardown may have appended more to the copy only.
         if not exists(copy) or not copy.read_bytes().startswith(recorded):
             self._write(copy, recorded)
 
@@ -223,7 +225,7 @@ class Archive:
         return data if statement.cluster_id == cluster_id else None
 
     def statements(self, younger_than_s: float) -> Iterator[DestructionStatement]:
-        """Yield the statements of all tombstones that were stored within this many seconds."""
+        """Yield the statements of all tombstones stored within the last `younger_than_s` seconds."""
         oldest = time.time() - younger_than_s
         try:
             tombstones = [file for file in sorted(self.folder.iterdir()) if file.suffix == f".{TOMBSTONE}"]
@@ -247,7 +249,7 @@ class Archive:
 
 
 def archives(directory: Path) -> list[Archive]:
-    """Return the archives of a data directory, and of those beside it that belong to the same user."""
+    """Return the archives of a data directory and of its sibling directories that belong to the same user."""
     return [Archive(folder) for folder in (archive(directory), *neighbours(directory))]
 
 

@@ -1,10 +1,10 @@
-"""What `setup`, forming and `status` say about a cluster of two voters."""
+"""The note that `setup`, cluster forming and `status` show for a cluster of two voters."""
 
 from __future__ import annotations
 
 
 def two_hosts_note(*, has_mail: bool) -> str:
-    """Return what the remaining host can and cannot do when the other one has failed."""
+    """Return a note on what the remaining host can and cannot do if the other one fails."""
     if has_mail:
         abilities = (
             "greylists, passes or defers mail (you choose with the setting on_unavailable), keeps its tables, "

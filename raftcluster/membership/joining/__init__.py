@@ -1,6 +1,5 @@
-"""Joining: a host without a valid certificate becomes a member, or becomes one again.
+"""Joining: how a host without a valid certificate becomes a member, or becomes one again.
 
-Begin with `join`, which is the new node's side. `admission` is the member's side, and `join_protocol` has their
-messages. `address_trial` tries the addresses in both directions. `readmission` brings back a member that has missed a
-generation.
+Start with `join`, the new node's side. `admission` is the member's side, and `join_protocol` defines their messages.
+`address_trial` tests connectivity in both directions. `readmission` brings back a member that missed a generation.
 """

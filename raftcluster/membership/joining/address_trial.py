@@ -1,14 +1,14 @@
-"""Tries the addresses in both directions before a host is admitted. Otherwise it could join and never be linked.
+"""Tests connectivity in both directions before a host is admitted, since it could otherwise join and never link.
 
     joiner                                        member
                            <-- "trial": true      with the challenge
-    listen                 --> "reached"          with the request: the address at which the member has answered
+    listen                 --> "reached"          with the request: the address at which the member answered
     try each               <-- {"addresses"}      of all members, once the token is proven
-                           --> {"findings"}       try the joiner's address, and the one that it has connected from
+                           --> {"findings"}       try the joiner's address, and the one that it connected from
 
-An address that does not answer only causes a warning, since a port may be opened later. A name that cannot be looked up
-is replaced or refused. A member's address is replaced only while it is the only member, because others may depend on
-the address.
+An address that does not answer only causes a warning, since the port may be opened later. A name that does not resolve
+is replaced or refused. A member's address is replaced only while it is the sole member, because other members may
+depend on the address.
 """
 
 from __future__ import annotations
@@ -31,35 +31,35 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
 TRIAL_SECONDS: Final = 12.0
-"""Trying an address for a joiner may take this long, because the resolver waits 5 s for each dead name server."""
+"""Timeout for trying an address. It is long because the resolver waits 5 s for each dead name server."""
 TRIAL_DIAL_SECONDS: Final = 1.5
-"""One connection of a trial may take this long, which survives a lost packet."""
+"""Timeout for one connection attempt, long enough to survive a lost packet."""
 
 
 ANSWERS: Final = "answers"
-"""This finding says that the host can be reached at the address."""
+"""Finding: the host is reachable at the address."""
 SILENT: Final = "silent"
-"""The name has an address, but no connection to it was made."""
+"""Finding: the name resolves, but no connection could be made."""
 UNKNOWN: Final = "unknown"
-"""The name has no address, or only one of the loopback interface, which does not lead to another host."""
+"""Finding: the name does not resolve, or only to a loopback address, which cannot lead to another host."""
 
 
 class TriedAddresses(NamedTuple):
-    """Holds the result of a trial."""
+    """The result of an address trial."""
 
     joiner: Address
-    """The joiner is to be recorded with this address."""
+    """The address to record for the joiner."""
     member: Address | None
-    """This is a new address for the member that was asked, if it needs one."""
+    """A new address for the member that the joiner contacted, if that member needs one."""
     obstacle: Rejected | None
-    """This says why the joiner and the members could not link, if that is certain."""
+    """The reason why the joiner and the members would be unable to link, if that is certain."""
 
 
 @contextmanager
 def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) -> Iterator[Callable[[Value], None]]:
-    """Listen where the node will. Yields the function that answers the member's list of addresses."""
+    """Listen on the node's future address, and yield a function that answers the member's list of addresses."""
     try:
-        listener = sockets.listen(listen)  # The kernel completes connections: none needs to be accepted.
+        listener = sockets.listen(listen)  # The kernel completes connections without an accept.
     except Refusal as error:
         listener = None
         progress(f"warning: the node could not start now: {error}")
@@ -68,7 +68,7 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
         listed = field(message, "addresses", list)[: limits.VOTERS]
         addresses = [to_address(address, "address") for address in listed]
         findings = _try_all(addresses, _peer(stream), listen[0])
-        # The port 0 tells the member that this host does not listen now.
+        # Port 0 tells the member that this host is not listening.
         stream.send({"findings": findings, "port": listen[1] if listener else 0})
 
     try:
@@ -81,9 +81,9 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
 def as_member(
     stream: Stream, members: Sequence[Member], name: str, advertised: Address, reached: Address
 ) -> TriedAddresses:
-    """Try the addresses of `members` and of the joiner `name`, which has connected to this node at `reached`.
+    """Try the addresses of `members` and of the joiner `name`, which connected to this node at `reached`.
 
-    The errors of the stream are passed on.
+    Stream errors propagate to the caller.
     """
     check_address(*advertised)
     # An observer that is down, or whose name is unknown to the joiner, must neither delay nor prevent the join.
@@ -94,7 +94,7 @@ def as_member(
     moved = None
     obstacle = None
     notes = []
-    # First the joiner's findings about the members are judged.
+    # First, evaluate the joiner's findings about the members.
     for member, finding in zip(awake, findings, strict=True):
         if finding == UNKNOWN and len(members) == 1:
             moved = reached
@@ -104,7 +104,7 @@ def as_member(
         elif finding == SILENT:
             notes.append(_warning(member.name, (member.host, member.port)))
 
-    # Then this node tries the joiner. If the advertised address fails, the one that it has connected from may work.
+    # Then try to reach the joiner. If its advertised address fails, the one that it connected from may work.
     peer = _peer(stream)
     listening_port = field(answer, "port", int)
     is_listening = listening_port != 0
@@ -152,13 +152,13 @@ def _try_all(addresses: Sequence[Address], peer: Address, origin: str = "", *, i
         targets = [(ip, port) for ip in sockets.addresses(host) if is_same_host or not ip_address(ip).is_loopback]
         if not targets:
             return
-        # This finding stands if the trial's time is over before a connection is made.
+        # This finding stands if the trial times out before a connection is made.
         findings[position] = SILENT
         if peer in targets or (is_listening and any(_is_open(target, origin) for target in targets)):
             findings[position] = ANSWERS
 
     fan_out.ask_all("raftcluster-trial", attempt, range(len(addresses)), TRIAL_SECONDS)
-    # The result is a copy, because a thread that is late may still write its finding.
+    # Return a copy, because a late thread may still write its finding.
     return list(findings)
 
 

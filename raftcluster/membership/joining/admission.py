@@ -1,11 +1,12 @@
-"""Answers, on a member, the hosts that ask to be let into the cluster. The messages are in `join_protocol`.
+"""The member's side of joining: serves hosts that ask to enter the cluster. `join_protocol` defines the messages.
 
 * A new host *joins*. It proves that it has a token.
-* A member that has set its data aside *rejoins*. It proves its former key, is removed, and joins with its own token.
-* A member that has missed a generation is *readmitted*. It proves one of its former keys.
+* A member that has set its data aside *rejoins*. It proves that it holds its former key, is removed, and then joins
+  with a token of its own.
+* A member that missed a generation is *readmitted*. It proves that it holds one of its former keys.
 
-The proofs are verified here, because `apply` does no cryptography. Then a command of `generations` admits the host, and
-it gets its `Bundle` as soon as a generation has its certificate.
+The proofs are verified here, because `apply` does no cryptography. A command from `generations` then admits the host,
+which receives its `Bundle` as soon as a generation has a certificate for it.
 """
 
 from __future__ import annotations
@@ -56,11 +57,11 @@ ABSENT_REASON: Final = "a host joins while another one that has joined is not ru
 READMISSION_REASON: Final = "it has slept through a generation"
 
 KEY_REFUSAL_RETENTION: Final = 60.0
-"""A refused key is remembered for this long. Its node asks again every few seconds."""
+"""Seconds for which a refused key is remembered. The refused node retries every few seconds."""
 
 
 class Admission:
-    """Lets hosts into the cluster. The threads of several streams may use it at once."""
+    """Admits hosts to the cluster. May be used by several stream threads concurrently."""
 
     def __init__(
         self,
@@ -74,11 +75,12 @@ class Admission:
         catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[Stream, bytes, Value], None] | None = None,
     ) -> None:
-        """The callbacks connect it with the rest of the node.
+        """Connect to the rest of the node through callbacks.
 
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
-        a tombstone, and `form(stream, nonce, question)` answers an empty host. `members()` removes those that rejoin.
-        `linked()` returns the members that are up, and `catching_up()` those of them that still get the cluster's data.
+        a tombstone, and `form(stream, nonce, question)` answers an empty host. `members()` returns the API used to
+        remove a member that rejoins. `linked()` returns the members that are up, and `catching_up()` those among them
+        that are still receiving the cluster's data.
         """
         self._linked = linked
         self._catching_up = catching_up
@@ -88,19 +90,19 @@ class Admission:
         self._on_refused = on_refused
         self._answer = answer
         self._members = members or (lambda: Members(host))
+        # Held from a removal until the matching invitation, so that a retried request finds both or neither.
         self._replacing = threading.Lock()
-        """This is held from a removal to its invitation, so that a repeated request finds both or neither."""
         self._changed = threading.Condition()
+        # Count of table changes. A thread samples it before reading the tables, so that `_wait` misses no change.
         self._changes = 0
-        """Counts the changes of the tables. A thread notes it before it reads them, so that `_wait` misses none."""
+        # By member id: the monotonic time of the member's last readmission request with an unknown key.
         self._key_refusals: dict[str, float] = {}
-        """Maps a member's id to the monotonic time at which it has last asked for readmission with an unknown key."""
         host.on_apply("cluster", self._applied)
 
     def with_unknown_key(self) -> set[str]:
-        """Return the ids of the members that have lately asked for readmission with a key that is not theirs any more.
+        """Return the ids of members that recently requested readmission with a key that is no longer theirs.
 
-        Any host can ask in a member's name. So this is only good for advice about a member that runs without a link.
+        Any host can ask in a member's name, so use this only for advice about a member that runs without a link.
         """
         since = time.monotonic() - KEY_REFUSAL_RETENTION
         return {member for member, refused in self._key_refusals.copy().items() if refused > since}
@@ -114,7 +116,7 @@ class Admission:
             nonce = secrets.token_bytes(protocol.NONCE_BYTES)
             stream.send({"nonce": nonce, "trial": True})
             message = stream.receive()
-            # The fields tell the kind of request. Whatever fits no other kind is checked as a request to join.
+            # The fields identify the kind of request. Anything that matches no other kind is treated as a join request.
             fields = set(message) if isinstance(message, dict) else set()
             if fields == {"chain"}:
                 self._send_chain(message["chain"], stream)
@@ -132,7 +134,7 @@ class Admission:
             self._refuse(stream, rejected("malformed", error.message))
         except Rejected as error:
             self._refuse(stream, error)
-        except Unavailable as error:  # The connection was lost, or the cluster has not decided within the time limit.
+        except Unavailable as error:  # The connection was lost, or the cluster did not decide in time.
             log.info("the join request of %s has failed: %s", stream.address, error)
             stream.close_with({"refused": error.code, "text": error.message, "remedy": "try again"})
 
@@ -147,8 +149,9 @@ class Admission:
     ) -> Bundle:
         """Wait until the node has a certificate for one of the keys in `pins`, and return its bundle.
 
-        `number` is the generation that admits the node. Raises `Rejected` if the node was removed meanwhile, or was new
-        and its generation was aborted. Raises `Unavailable` after `seconds`, or if a member's generation was aborted.
+        `number` is the generation that admits the node. Raises `Rejected` if the node was removed in the meantime, or
+        if it was new and its generation was aborted. Raises `Unavailable` after `seconds`, or if the generation for an
+        existing member was aborted.
         """
         last_text = ""
         end = time.monotonic() + seconds
@@ -183,7 +186,7 @@ class Admission:
             if admitting is not None and admitting.phase == "aborted":
                 raise Unavailable(f"generation {number} was given up: {admitting.reason}", remedy="try again")
             text = generation_progress(view, view.pending.number if view.pending else number)
-            # The same text is sent again after a quiet wait, so that the host knows that this node is still there.
+            # Resend the same text after a quiet wait, as a keepalive for the host.
             if text != last_text or not self._wait(seen):
                 progress(text)
                 last_text = text
@@ -194,8 +197,7 @@ class Admission:
     ) -> int:
         """Propose a command that admits a host, and return the number of its generation.
 
-        The command is repeated while another generation is in its way, or there is no leader. `prepare` is called
-        before each attempt.
+        Retries while another generation is in progress or there is no leader. `prepare` is called before each attempt.
         """
         while True:
             seen = self._changes
@@ -207,14 +209,14 @@ class Admission:
                     raise
                 text = f"waiting: {error.message}"
                 pause = protocol.PROGRESS_INTERVAL
-            except (Unavailable, OutcomeUnknown) as error:  # These commands may be repeated.
+            except (Unavailable, OutcomeUnknown) as error:  # These commands are idempotent.
                 text = f"waiting: {error.message}"
                 pause = limits.RESEND_SECONDS
             progress(text)
             self._wait(seen, pause)
 
     def _send_chain(self, since: Value, stream: Stream) -> None:
-        """Send the chain of manifests from the link on that has the number `since`, or whose root has that hash."""
+        """Send the manifest chain, starting at the link whose sequence number or root hash is `since`."""
         links = self._host.query("cluster", lambda tables, now: ClusterTables(tables).links())
         for position, link in enumerate(links):
             if _is_named(link, since):
@@ -234,7 +236,7 @@ class Admission:
 
     def _join(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
         """Admit a host that joins or rejoins, and send it its bundle. `asked` is its request."""
-        # A member that rejoins is first removed and invited. From there on it joins like any other host.
+        # A member that rejoins is first removed and invited. After that it joins like any other host.
         if "former" in asked:
             with self._replacing:
                 self._replace(asked, nonce, stream)
@@ -258,10 +260,10 @@ class Admission:
         log.info("%s (%s) has joined from %s, generation %d", asked["name"], asked["node"], stream.address, number)
 
     def _try_addresses(self, asked: dict[str, Any], stream: Stream) -> Address | None:
-        """Put an address that works into the joiner's request, and return a new one for this node if it needs one."""
+        """Put a working address into the joiner's request, and return a new address for this node if it needs one."""
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
-        # An older joiner takes no part in a trial. For a token that `begin` will refuse, nothing is dialled.
+        # Older joiners do not support the trial. Also, dial nothing for a token that `begin` will refuse.
         if "reached" not in asked or token is None or token.revoked or token.expires <= view.time:
             return None
         if token.name != asked["name"] or token.used_by not in (None, request_hash(asked["request"])):
@@ -273,14 +275,14 @@ class Admission:
         if tried.obstacle is not None:
             if "former" not in asked:
                 raise tried.obstacle
-            stream.send({"progress": f"warning: {tried.obstacle.message}"})  # It is removed already, and must get in.
+            stream.send({"progress": f"warning: {tried.obstacle.message}"})  # Already removed, so it must get in.
         asked["host"], asked["port"] = tried.joiner
         return tried.member
 
     def _replace(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
-        """Remove the member that rejoins and store its token, unless that is done already.
+        """Remove the rejoining member and store its token, unless that has already been done.
 
-        Everything that could keep the new member out is checked first.
+        Everything that could keep the new member out is checked before the removal.
         """
         node_id, token_key, proofs = expect(asked["former"], (str, bytes, list))
         if self._invitation(asked["token"]) is not None:
@@ -302,7 +304,7 @@ class Admission:
         verb = invitation_verb(member.role == "observer" or member.node_id == view.demoting)
         invite = [verb, asked["token"], token_key, member.name, int(DEFAULT_TOKEN_LIFETIME), [origin]]
         end = time.monotonic() + limits.JOIN_SECONDS
-        # The member is removed by now, so the token is stored even if the host has gone meanwhile.
+        # The member has been removed, so store the token even if the host has disconnected in the meantime.
         while self._invitation(asked["token"]) is None and time.monotonic() < end:
             try:
                 self._host.propose("cluster", attributed(invite, member.name, origin, reason))
@@ -311,9 +313,9 @@ class Admission:
         stream.send({"progress": f"{member.name} is removed and invited again"})
 
     def _remove(self, member: Member, proven: Collection[bytes], reason: str) -> None:
-        """Remove a member at its own request, after any other removal has ended.
+        """Remove a member at its own request, once any other removal has finished.
 
-        Its key is checked against all that is committed, so that a member which an operator has removed cannot turn
+        Its key is checked against the latest committed state, so that a member that an operator has removed cannot turn
         that removal into an invitation.
         """
         end = time.monotonic() + limits.JOIN_SECONDS
@@ -326,13 +328,13 @@ class Admission:
             try:
                 self._members().remove(member.node_id, wait_s=limits.JOIN_SECONDS, reason=reason, author=member.name)
                 return
-            except OutcomeUnknown:  # The removal may be repeated.
+            except OutcomeUnknown:  # The removal is safe to retry.
                 if member.node_id not in self._current_view().live():
                     return
         raise Unavailable("a removal is under way and does not end", subject=member.name)
 
     def _current_view(self) -> ClusterView:
-        """Return the tables with all that is committed. Raises `Rejected` if no leader is elected in time."""
+        """Return a linearizable view of the tables. Raises `Rejected` if no leader is elected in time."""
         end = time.monotonic() + protocol.PROGRESS_INTERVAL
         while time.monotonic() < end:
             with suppress(Unavailable):
@@ -341,9 +343,9 @@ class Admission:
         raise rejected("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
-        """Begin the joiner's generation here, if the one that `begin` starts would be aborted for absent members.
+        """Start the joiner's generation here if absent members would abort the one that `begin` starts.
 
-        Learners that are down are left out, and are readmitted when they start. If the joiner is a member that rejoins,
+        Learners that are down are left out, and are readmitted when they start. If the joiner is a rejoining member,
         all members that are down are left out, because they may have to rejoin as well.
         """
         view = self._host.query("cluster", ClusterView.read)
@@ -366,7 +368,7 @@ class Admission:
         else:
             starting = [learner.name for learner in absent if view.time - learner.joined_at < COLLECT_TIMEOUT_MS]
             if starting:
-                # With this code, `begin` waits and tries again.
+                # This error code makes `begin` wait and retry.
                 raise rejected("generation-under-way", f"{', '.join(starting)} has just joined, and may be starting")
             excluded = [learner.node_id for learner in absent]
             patient = True
@@ -386,7 +388,7 @@ class Admission:
         return self._host.query("cluster", lambda tables, now: ClusterTables(tables).invitation(token_id))
 
     def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
-        """Raise `Rejected` unless the host may join. The proof comes first, so a host without one learns no more."""
+        """Raise `Rejected` unless the host may join. Checks the proof first, so a host without one learns no more."""
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
         if view.facts is None or token is None:
@@ -430,17 +432,17 @@ class Admission:
             )
 
     def _check_turn(self, returning: Member) -> None:
-        """Raise `Rejected` if a generation for this member would fail, or cut off another one that is catching up.
+        """Raise `Rejected` if a generation for `returning` would fail, or would cut off a member that is catching up.
 
-        That one cannot take part in a generation, so it would lose its links and its unfinished copy of the tables.
-        Its own readmission would do the same to this member, and so on for ever. A voter waits only for voters, and a
-        learner for no observer.
+        A member that is catching up cannot take part in a generation, so it would lose its links and its partial copy
+        of the tables. Its own readmission would then do the same to `returning`, and so on forever. A voter waits only
+        for voters, and a learner never waits for an observer.
         """
         view = self._host.query("cluster", ClusterView.read)
         if view.pending is not None:
             if view.pending.phase == "collect" or returning.node_id in view.pending.joiners:
                 return
-            raise busy(view.pending)  # It might end just before `return` is applied, which would then begin another.
+            raise busy(view.pending)  # It might end just before `return` is applied, which would then start another.
         self._check_endorsers(view, returning)
         ranks = {"observer": 0, "learner": 1, "voter": 2}
         behind = {*self._catching_up()} - {returning.node_id}
@@ -454,7 +456,7 @@ class Admission:
                 )
 
     def _check_endorsers(self, view: ClusterView, returning: Member) -> None:
-        """Raise `Rejected` if too few voters are up to endorse a generation for this member."""
+        """Raise `Rejected` if too few voters are up to endorse a generation for `returning`."""
         if self._linked is None or view.head is None:
             return
         endorsers = view.chain_voters()
@@ -469,7 +471,7 @@ class Admission:
             )
 
     def _readmit(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
-        """Renew the certificate of a member that has missed a generation and proves one of its former keys."""
+        """Renew the certificate of a member that missed a generation and proves that it holds a former key."""
         node_id = asked["returning"]
         request = asked["request"]
         view = self._host.query("cluster", ClusterView.read)
@@ -486,7 +488,7 @@ class Admission:
         self._check_clock(asked["time"])
         certifying = [generation for generation in view.minted_generations() if node_id in generation.certificates]
         if any(fingerprint(generation.certificates[node_id]) in proven for generation in certifying):
-            # There is a certificate for one of its keys already, so the member only has to fetch it.
+            # One of the member's keys already has a certificate, so the member only has to fetch it.
             number = certifying[-1].number
         else:
             command = ["return", str(uuid.uuid4()), node_id, accepted_pins[-1], request]
@@ -496,12 +498,12 @@ class Admission:
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 
     def _send_bundle(self, stream: Stream, node_id: str, number: int, pins: Collection[bytes]) -> None:
-        """Wait for the host's bundle, send it, and wait until the host says that it has stored it."""
+        """Wait for the host's bundle, send it, and wait for the host to confirm that it has stored it."""
         stream.send({"bundle": self.bundle(node_id, number, pins, _progress(stream)).message()})
         stream.receive()
 
     def _wait(self, seen: int, seconds: float = protocol.PROGRESS_INTERVAL) -> bool:
-        """Wait until the tables have changed more often than `seen`. Return False if `seconds` pass first."""
+        """Wait until the table change count differs from `seen`. Return False if `seconds` pass first."""
         with self._changed:
             return self._changed.wait_for(lambda: self._changes != seen, seconds)
 
@@ -517,7 +519,7 @@ class Admission:
 
 
 def generation_progress(view: ClusterView, number: int) -> str:
-    """Return one line about the progress of generation `number`, with the names of the members that it waits for."""
+    """Return a one-line progress report for generation `number`, naming the members that it is waiting for."""
     pending = view.pending
     if pending is None or pending.number != number:
         is_in_force = view.active is not None and view.active.number >= number
@@ -587,7 +589,7 @@ def _is_named(link: ManifestLink, since: Value) -> bool:
 
 
 def _proven(proofs: list[Value], message: bytes) -> list[bytes]:
-    """Return the fingerprints of the keys that have signed the message. Malformed or false proofs are skipped."""
+    """Return the fingerprints of the keys that signed `message`. Malformed or invalid proofs are skipped."""
     pins = []
     for proof in proofs[-protocol.MAX_PROVEN_KEYS :]:
         if not isinstance(proof, list) or len(proof) != 2 or not all(isinstance(part, bytes) for part in proof):

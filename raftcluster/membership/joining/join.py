@@ -1,4 +1,4 @@
-"""Joining a cluster: the new node's side. `admission` is the member's.
+"""The new node's side of joining a cluster. `admission` is the member's side.
 
     joiner                                              member (leader or not)
     connect, trust nothing        <-- greeting: root    compare with the token's fingerprint
@@ -9,16 +9,16 @@
     store everything              <-- bundle: certificate, roots, members, chain
     stored                        -->
 
-The token's secret and the node's key stay on the joiner. Key and node id are on its disk before it sends anything, so
-after a crash, a lost connection or a timeout it simply joins again: the same request gets the same answer.
+The token's secret and the node's key never leave the joiner. Its key and node id are on disk before it sends anything,
+so after a crash, a lost connection or a timeout it simply joins again: the same request gets the same answer.
 
-Where no network path leads to a member, files are carried instead:
+If there is no network path to a member, the operator carries files instead:
 
     joiner                          member                                  joiner
     certs request FILE       -->    certs export --request FILE DIR   -->   certs import DIR
 
-They hold nothing secret. A bundle proves that its chain is consistent, not whose it is: `import_bundle` reports the
-root's fingerprint, for the operator to compare.
+The files contain nothing secret. A bundle proves that its chain is consistent, but not whose chain it is, so
+`import_bundle` reports the root's fingerprint for the operator to compare.
 """
 
 from __future__ import annotations
@@ -83,38 +83,38 @@ REQUEST_CONTEXT: Final = "raftcluster-request-v1"
 BUNDLE: Final = "bundle"
 ROOT: Final = "root.pem"
 BY_FILE: Final = "files"
-"""Stands for the token's id in the directory of a node that joins through files."""
+"""Placeholder for the token id in the directory of a node that joins through files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """Holds the result of joining a cluster."""
+    """The result of joining a cluster."""
 
     node_id: str
     cluster_id: str
     cluster: str
     generation: int
     members: list[str]
-    """These are the names of the members."""
+    """The names of the members."""
 
 
 class Offer(NamedTuple):
-    """What a joiner's program runs. The members admit it only if that fits their own."""
+    """What a joiner's application runs. The members admit the joiner only if this is compatible with what they run."""
 
     schema: Mapping[str, int]
-    """The version of each state machine, by its name."""
+    """The schema version of each state machine, by name."""
     features: Sequence[str]
-    """The features that the program supports."""
+    """The features that the application supports."""
 
 
 @dataclass(slots=True, repr=False)
 class FormerMember:
-    """The member that a joiner has been until now: see `lifecycle.rejoin`."""
+    """The previous identity of a joiner that was already a member (see `lifecycle.rejoin`)."""
 
     node_id: str
     keys: Sequence[bytes]
     open_requests: int = 0
-    """This counts the requests that were not refused at once. Each of them may have removed the member."""
+    """Number of rejoin requests that were not refused immediately. Any of them may have removed the member."""
 
     def exchange(
         self, stream: Stream, request: Value, progress: Callable[[str], None], on_trial: Callable[[Value], None]
@@ -131,7 +131,7 @@ class FormerMember:
         try:
             return receive_bundle(stream, on_progress, on_trial)
         except Rejected as error:
-            # A refusal before any progress means that this request has not removed the member.
+            # A refusal before any progress means that this request did not remove the member.
             if not reports:
                 self.open_requests -= 1
             if error.code == "malformed":
@@ -157,32 +157,31 @@ def join(
     progress: Callable[[str], None] = lambda text: None,
     clock: Callable[[], float] = time.time,
 ) -> Joined:
-    """Make `path` the data directory of a new member of the cluster that answers at `address`.
+    """Join the cluster at `address`, initializing `path` as the new member's data directory.
 
-    The call waits until that is done. Once the node is started, it becomes a learner and then a voter. Joining again
-    with the same directory is safe.
+    Blocks until the join is complete. Once the node is started, it becomes a learner and then a voter. It is safe to
+    retry with the same directory.
 
     Args:
-        name: The node's name, which must be the invited one.
-        offer: It is told whether the cluster has mail, and returns what the program runs there.
-        firewall: The result of the firewall's check before the installation, or None for a node without firewall rules.
-        reason: A text of up to 253 bytes for the audit trail.
-        former: The member that the joiner has been until now, which is removed. The token is then of the joiner's own
-            making.
+        name: The node's name, which must match the invitation.
+        offer: Called with whether the cluster has mail. Returns what the application runs in such a cluster.
+        firewall: The result of the firewall's pre-installation check, or None for a node without firewall rules.
+        reason: A string of up to 253 bytes for the audit trail.
+        former: The joiner's previous membership, which is removed. In that case the joiner creates the token itself.
 
     Raises:
-        Rejected: The host at `address` is not of the token's cluster (code `fingerprint`), a member was missing
-            (`aborted`), or the clocks differ (`clock`). `admission`, `generations` and `manifest_chain` (`chain-*`)
-            have the other codes.
-        Unavailable: The join has failed for now, and joining again may help.
-        LinkRefused: The member has refused the connection.
+        Rejected: The host at `address` does not belong to the token's cluster (code `fingerprint`), a member was
+            missing (`aborted`), or the clocks differ (`clock`). See `admission`, `generations` and `manifest_chain`
+            (`chain-*`) for the other codes.
+        Unavailable: The join failed temporarily, and a retry may succeed.
+        LinkRefused: The member refused the connection.
         StorageRefusal: The directory is in use.
     """
     if len(reason.encode("utf-8", "surrogatepass")) > limits.NAME_BYTES:
         raise rejected("malformed", f"the reason is longer than {limits.NAME_BYTES} bytes", subject="reason")
     with _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, token.id)
-        # The greeting is not verified. A false one only leads to an offer that the members refuse.
+        # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
         greeting = _greeting(address, listen[0])
         schema, features = offer(has_mail(greeting))
         hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
@@ -212,7 +211,7 @@ def join(
                 "request": request,
                 "proof": token.sign(message),
             }
-            # A member refuses a field that it does not know, so the optional ones are sent only when they are needed.
+            # A member refuses unknown fields, so send the optional ones only when they are needed.
             if reason:
                 asked["reason"] = reason
             if feature_names := checked(features):
@@ -244,7 +243,7 @@ def _dial(
     hello: Mapping[str, Any],
     progress: Callable[[str], None],
 ) -> tuple[bytes, Stream]:
-    """Return the root of the host at `address`, which has just `presented` one, and a connection verified with it."""
+    """Return the verified root of the host at `address`, which just `presented` one, and a connection that uses it."""
     root = _proven_root(address, origin, presented, token, hello, progress)
     try:
         return root, dial_rooted(address, root, hello, origin=origin)
@@ -254,13 +253,13 @@ def _dial(
         presented = _greeting(address, origin)["root"]
         if presented == root:
             raise
-    # The host has switched to the next generation meanwhile, as it does soon after another host has joined.
+    # The host has switched to the next generation in the meantime, which happens soon after another host joins.
     root = _proven_root(address, origin, presented, token, hello, progress)
     return root, dial_rooted(address, root, hello, origin=origin)
 
 
 def _greeting(address: Address, origin: str) -> dict[str, Any]:
-    """Return what the host at `address` says about itself, with its `root`. None of it is verified."""
+    """Return the greeting of the host at `address`, including its `root`. None of it is verified."""
     stream = dial_untrusted(address, origin=origin)
     stream.close()
     return dict(stream.greeting)
@@ -269,7 +268,7 @@ def _greeting(address: Address, origin: str) -> dict[str, Any]:
 def _proven_root(
     address: Address, origin: str, root: bytes, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]
 ) -> bytes:
-    """Return the `root` that the host at `address` presents, once it is the token's or proves to be its successor."""
+    """Return `root`, presented by the host at `address`, after verifying that it is the token's or a successor."""
     root_hash = certificate_hash(root)
     where = sockets.text(address)
     if root_hash == token.root_hash:
@@ -288,7 +287,7 @@ def _proven_root(
             remedy="check the address; if the token is years old, ask for a new one",
         ) from error
     newest = manifest_chain.verify(links)
-    # The chain's last root may be pending, and the host then still presents the one before it.
+    # The chain's last root may be pending, in which case the host still presents the previous one.
     chained_hashes = [certificate_hash(link.root) for link in links if link.root]
     if root_hash not in chained_hashes[-2:]:
         raise rejected(
@@ -309,12 +308,12 @@ def _from_token(token: Token, links: Sequence[ManifestLink]) -> list[ManifestLin
 
 
 def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:
-    """Open a new directory, or one that an earlier attempt to join has begun."""
+    """Open a new data directory, or one left unfinished by an earlier attempt to join."""
     return DataDirectory.begin(path, lambda root: exists(root / "join.json"))
 
 
 def _begin_attempt(directory: DataDirectory, token_id: str) -> str:
-    """Return the node id of this attempt to join. With another token it is another attempt, with another id and key."""
+    """Return the node id for this join attempt. A different token starts a new attempt, with a new id and key."""
     earlier = read_object(directory.path / "join.json")
     if earlier is not None:
         if earlier.get("token") == token_id and isinstance(earlier.get("node_id"), str):
@@ -333,13 +332,13 @@ def store_member(
     node: dict[str, Any],
     known_part: Callable[[Sequence[ManifestLink]], list[ManifestLink]],
 ) -> Joined:
-    """Verify the bundle, and make the directory a member's.
+    """Verify the bundle and store it, turning `directory` into a member's data directory.
 
-    node.json is written last, so a directory that has it is complete. `Bundle.store` explains `known_part`.
+    node.json is written last, so a directory that has it is complete. See `Bundle.store` for `known_part`.
     """
     facts = bundle.facts
     if root := bundle.roots.get(bundle.generation):
-        verify_leaf(bundle.certificate, root)  # A new member does not begin with an expired certificate.
+        verify_leaf(bundle.certificate, root)  # A new member must not start with an expired certificate.
     own_row = next((member for member in bundle.members if member.node_id == node_id), None)
     if own_row is None:
         raise FrameError("the bundle does not name the node that has joined", subject="bundle")
@@ -368,16 +367,16 @@ class JoinRequestFile:
     machines: Mapping[str, int]
     features: list[str]
     request: bytes
-    """This is the certificate request, as PEM."""
+    """The certificate request, in PEM format."""
 
     def joiner(self, token_id: str) -> list[Value]:
-        """Return the argument of the command `begin`."""
+        """Return the `joiner` argument for the `begin` command."""
         about = [self.node_id, self.name, self.host, self.port, self.product, self.schema, self.realm, token_id]
         return [*about, request_hash(self.request), self.request]
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Self:
-        """Return the request with these fields. Raises `Rejected`."""
+        """Build a request from a mapping of its fields. Raises `Rejected` if they are malformed."""
         if set(values) != {declared.name for declared in fields(cls)}:
             raise _no_request()
         # All other fields are strings.
@@ -402,9 +401,10 @@ def write_request(
     firewall: Mapping[str, Any] | None = None,
     mail: bool = True,
 ) -> JoinRequestFile:
-    """Begin to make `path` a new member's data directory, and write the request that is carried to a member to `file`.
+    """Start setting up `path` as a new member's data directory, and write its join request to `file`.
 
-    With the same directory it writes the same key's request again. Raises `Rejected`, `StorageRefusal`.
+    The operator carries that file to a member. Calling this again with the same directory rewrites the request for the
+    same key. Raises `Rejected` or `StorageRefusal`.
     """
     check_name(name)
     check_address(*advertise)
@@ -443,10 +443,10 @@ def read_request(content: Value) -> JoinRequestFile:
 
 
 def write_bundle(folder: str | os.PathLike[str], bundle: Value) -> None:
-    """Write a bundle to files that can be carried to the host that wants to join (see `request_certificate`).
+    """Write a bundle to files that can be carried to the joining host (see `request_certificate`).
 
     Args:
-        folder: The folder for the files. It is created if it is missing.
+        folder: The folder for the files. It is created if it does not exist.
         bundle: The result of `node.certs.export`.
 
     Raises:
@@ -462,18 +462,18 @@ def write_bundle(folder: str | os.PathLike[str], bundle: Value) -> None:
 
 
 def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) -> Joined:
-    """Complete a join that `request_certificate` has begun, with the bundle that a member has made for it.
+    """Complete a join started by `request_certificate`, using the bundle that a member created for the request.
 
     Args:
         path: The data directory in which the request was made.
-        folder: The folder with the files of `write_bundle`.
+        folder: The folder with the files written by `write_bundle`.
 
     Returns:
-        The new member's id and its cluster, as from `join`.
+        The new member's id and its cluster, as returned by `join`.
 
     Raises:
-        Rejected: The bundle is for another request, or its chain of certificates is not consistent.
-        StorageRefusal: The folder holds no bundle, or no request was made in `path`.
+        Rejected: The bundle is for a different request, or its certificate chain is inconsistent.
+        StorageRefusal: The folder contains no bundle, or no request was made in `path`.
     """
     file = Path(folder) / BUNDLE
     try:
@@ -505,7 +505,7 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
 
 
 def _whole(links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Return the whole chain, whose root the operator has compared. Its first root must have signed its manifest."""
+    """Accept the whole chain, since the operator compares its root. The first root must have signed its manifest."""
     if links and links[0].root:
         manifest_chain.check_root(links[0])
     return list(links)

@@ -1,6 +1,6 @@
-"""Messages between a member and a host that joins, or is readmitted, without a certificate of the generation in force.
+"""Messages between a member and a host that joins or is readmitted, and so lacks a current certificate.
 
-The member begins with {"nonce"}. The host answers with one of
+The member opens with {"nonce"}. The host answers with one of
 
     {"chain": hash of a root}      --> {"chain": links}, from the link with that root on
     {"chain": sequence number}     --> {"chain": links}, from the link with that number on
@@ -12,8 +12,8 @@ The member begins with {"nonce"}. The host answers with one of
     READMISSION                    --> the same; the proof is made with a key that the member is known by
 
 A refusal, {"refused", "text", "remedy"}, ends the connection. Chains and tombstones are public and need no proof. A
-proof signs both nonces, the certificate that the member presented and the certificate request, so it is worth nothing
-on another connection or for another key.
+proof signs both nonces, the certificate that the member presented, and the certificate request, so it cannot be
+replayed on another connection or for another key.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ from raftcluster.transport.stream import Stream
 
 NONCE_BYTES: Final = 16
 PROGRESS_INTERVAL: Final = 5.0
-"""The member reports progress at least this often, so that the host notices when it is gone."""
+"""Maximum seconds between a member's progress reports, so that the host notices if the member is gone."""
 JOIN_CONTEXT: Final = "raftcluster-join-v1"
 REJOIN_CONTEXT: Final = "raftcluster-rejoin-v1"
 READMISSION_CONTEXT: Final = "raftcluster-return-v1"
 CHAIN_UNKNOWN: Final = "chain-unknown"
-"""A request for the chain gets this error code if its root or number is unknown."""
+"""Error code for a chain request whose root or sequence number is unknown."""
 CHAIN_BEHIND: Final = "chain-behind"
-"""A request for the chain gets this error code if its number is later than all that the member has."""
+"""Error code for a chain request whose sequence number is newer than any that the member has."""
 MAX_PROVEN_KEYS: Final = 8
-"""A member that asks for readmission may prove so many keys. It holds those of a few generations."""
+"""Maximum number of key proofs in a readmission request. A member holds the keys of only a few generations."""
 
 JOIN: Final = {
     "token": str,
@@ -66,15 +66,15 @@ JOIN: Final = {
     "proof": bytes,
 }
 JOIN_OPTIONAL: Final = {"reason": str, "features": list, "former": list, "reached": str}
-"""The fields that a request to join may have in addition.
+"""Optional fields of a join request.
 
-`former` is [node id, public key of the token, proofs as in `READMISSION`]. A released version that does not know it
-refuses the request as `malformed`. `address_trial` explains `reached`.
+`former` is [node id, public key of the token, proofs as in `READMISSION`]. Older releases that do not know this field
+refuse the request as `malformed`. See `address_trial` for `reached`.
 """
 READMISSION: Final = {"returning": str, "nonce": bytes, "time": int, "request": bytes, "proofs": list}
-"""A request for readmission has these fields.
+"""Fields of a readmission request.
 
-`proofs` has [public key (DER), signature] for each key that the node holds, the newest last.
+`proofs` has [public key (DER), signature] for each key that the node holds, newest last.
 """
 
 _FACTS: Final = (str, str, bool, str, int, str, str)
@@ -83,24 +83,24 @@ _MEMBER: Final = (str, str, str, int, str, list, int, str, int, int)
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """Holds all that makes a host a member: its certificate, the roots, the members, and the chain that proves them.
+    """Everything a host needs to become a member. Nothing in it is secret.
 
-    Nothing in it is secret.
+    It contains the host's certificate, the roots, the members, and the manifest chain that proves them.
     """
 
     facts: ClusterFacts
     generation: int
-    """The certificate is of this generation."""
+    """The generation that `certificate` belongs to."""
     certificate: bytes
     roots: Mapping[int, bytes]
-    """This has the roots (PEM) of the generation in force and of the pending one, by their numbers."""
+    """The roots (PEM) of the generation in force and of the pending one, by generation number."""
     members: Sequence[Member]
     revision: int
-    """The bundle was made from the tables at this revision."""
+    """The revision of the tables from which the bundle was built."""
     chain: Sequence[ManifestLink]
 
     def message(self) -> dict[str, Value]:
-        """Return the bundle as it is sent."""
+        """Return the bundle in its wire format."""
         return {
             "facts": self.facts.values(),
             "generation": self.generation,
@@ -113,7 +113,7 @@ class Bundle:
 
     @classmethod
     def read(cls, message: Value) -> Self:
-        """Parse a `message`. Raises `FrameError` for a malformed one, or when the roots are not those of the chain."""
+        """Parse a bundle from `message`. Raises `FrameError` if it is malformed or its roots do not match its chain."""
         roots = field(message, "roots", dict)
         bundle = cls(
             facts=ClusterFacts.of(expect(field(message, "facts", list), _FACTS)),
@@ -128,7 +128,7 @@ class Bundle:
         return bundle
 
     def _check_roots(self) -> None:
-        """Raise `FrameError` unless the roots are of this cluster, and agree with the chain."""
+        """Raise `FrameError` unless the roots belong to this cluster and agree with the chain."""
         for number, root in self.roots.items():
             if verify_root(root, check_dates=False) != (self.facts.cluster_id, number):
                 raise FrameError(f"the bundle's root of generation {number} is another one's", subject="bundle")
@@ -143,8 +143,8 @@ class Bundle:
     ) -> StoredTrust:
         """Verify the bundle, then store all of it.
 
-        `known_part` cuts the chain so that it begins with a link that the node trusts. Raises `StorageRefusal`, and
-        `Rejected`, also when the certificate is for a key that is not on this disk.
+        `known_part` trims the chain so that it starts with a link that the node trusts. Raises `StorageRefusal` or
+        `Rejected`, the latter also if the certificate is for a key that is not on this node's disk.
         """
         links = known_part(self.chain)
         manifest_chain.verify(links, cluster_id=self.facts.cluster_id)
@@ -166,7 +166,7 @@ class Bundle:
 
 
 def _member(values: Value) -> Member:
-    """Parse a member. It is checked as strictly as the node's file of peers, which is read again at every start."""
+    """Parse a member, validating it as strictly as the node's peer file, which is reread at every start."""
     member = Member.of(expect(values, _MEMBER))
     check_address(member.host, member.port)
     if not all(isinstance(pin, bytes) for pin in member.pins):
@@ -181,7 +181,7 @@ def field(message: Value, name: Any, kind: type) -> Any:
 
 
 def _checked(value: Value, name: Any, kind: type) -> Any:
-    """Return the value if it is of this type, where a bool is no int. The `FrameError` otherwise calls it `name`."""
+    """Return `value` if it has type `kind` (a bool is not an int). Otherwise raise a `FrameError` about `name`."""
     if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
         raise FrameError(f"a message without {name!r}", subject="join")
     return value
@@ -192,18 +192,18 @@ def proof_message(
 ) -> bytes:
     """Return the bytes that a proof signs.
 
-    `nonces` has the member's nonce and then the host's. `certificate` is the one that the member has presented.
+    `nonces` is the member's nonce followed by the host's. `certificate` is the one that the member presented.
     """
     return pack([context, *about, *nonces, certificate_hash(certificate), request_hash(request)])
 
 
 def key_proofs(keys: Iterable[bytes], message: bytes) -> list[list[bytes]]:
-    """Return [public key, signature] for each of the last `MAX_PROVEN_KEYS` of these private keys."""
+    """Sign `message` with the last `MAX_PROVEN_KEYS` of `keys`, and return [public key, signature] for each."""
     return [[public_key(key), sign(key, message)] for key in list(keys)[-MAX_PROVEN_KEYS:]]
 
 
 def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type] = {}) -> dict[str, Any]:
-    """Return the request, if it has all fields of `kinds` and no others but `optional` ones. Raises `Rejected`."""
+    """Validate and return a request that has all fields of `kinds`, plus only `optional` ones. Raises `Rejected`."""
     if not isinstance(message, dict) or not set(kinds) <= set(message) <= {*kinds, *optional}:
         raise rejected("malformed", "that is no request that is answered here")
     for name, value in message.items():
@@ -222,11 +222,11 @@ def request_chain(
 ) -> list[ManifestLink]:
     """Fetch the public chain of the host at `address`, without verifying it.
 
-    The chain begins at `since`, which is the hash of a root or the number of a link.
+    The chain starts at `since`, which is the hash of a root or the sequence number of a link.
 
-    Raises `Rejected` (`chain-unknown`, `chain-behind`) when the host does not have that root or link, and
-    `OtherCluster` when it names another cluster than `cluster_id`. Any other refusal raises `Unavailable`, since an
-    unauthenticated host proves nothing. `LinkRefused` and `FrameError` are passed on.
+    Raises `Rejected` (`chain-unknown`, `chain-behind`) if the host does not have that root or link, and `OtherCluster`
+    if it names a cluster other than `cluster_id`. Any other refusal raises `Unavailable`, since an unauthenticated host
+    proves nothing. `LinkRefused` and `FrameError` propagate.
     """
     with closing(dial_untrusted(address, hello, origin=origin)) as stream:
         theirs = stream.greeting["cluster"]
@@ -240,7 +240,7 @@ def request_chain(
                 "if this node's cluster was destroyed: raftcluster destroy --tombstone FILE, "
                 "with a file that its other hosts keep in DIR-destroyed",
             )
-        # The member begins with its nonce, which this public question does not need.
+        # Skip the member's opening nonce, which this public query does not need.
         stream.receive()
         stream.send({"chain": since})
         answer = stream.receive()

@@ -1,12 +1,12 @@
-"""Readmission: a member that has missed a generation trusts only old roots, so no handshake with the others succeeds.
+"""Readmission of a member that missed a generation. It trusts only old roots, so all its handshakes fail.
 
-It fetches the public chain from each peer in turn, unauthenticated, verifies it from the last link that it knows, and
-then, over a connection to that chain's root, requests a certificate with a proof of the keys that it is known by. If a
-generation already has a certificate for a key that it holds, it gets that one; otherwise a generation that includes it
-begins.
+The node fetches the public chain from each peer in turn, unauthenticated, and verifies it from the last link that it
+knows. It then connects using that chain's root and requests a certificate, proving that it holds the keys that the
+cluster knows it by. If a generation already has a certificate for one of those keys, the node receives that
+certificate. Otherwise a new generation that includes the node is started.
 
-The node accepts that it was removed only on two proofs: a majority has endorsed a manifest that does not name it, and a
-peer with a certificate of that chain's root says so.
+The node requires two proofs before it accepts that it was removed: a majority has endorsed a manifest that does not
+name it, and a peer with a certificate from that chain's root confirms the removal.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ log = logging.getLogger("raftcluster.cluster")
 class ReadmissionClient:
     """Asks this node's peers for readmission.
 
-    It runs on the reconciler's thread, and may block that for as long as a generation takes.
+    Runs on the reconciler's thread, and may block that thread for as long as a generation takes.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class ReadmissionClient:
         origin: Callable[[], str] = lambda: "",
         is_stopping: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`origin` returns the host at which this node listens."""
+        """Set up the client. `origin` returns the host address on which this node listens."""
         self._origin = origin
         self._keystore = keystore
         self._cluster_id = cluster_id
@@ -65,18 +65,18 @@ class ReadmissionClient:
         self._hello = hello
         self._is_stopping = is_stopping
         self.other_chains: frozenset[str] = frozenset()
-        """When they were last asked, the peers with these ids had an earlier chain, or a forked one.
+        """Ids of the peers that had an older or forked chain when they were last asked.
 
-        Any thread may read it.
+        May be read from any thread.
         """
 
     def attempt(self, peers: Iterable[Peer], presented: int, *, is_leaving: bool = False) -> StoredTrust | None:
-        """Ask the peers in turn. Returns the new trust, already stored, or None when this node has missed nothing.
+        """Ask each peer in turn for readmission. Return the new trust, already stored, or None if nothing was missed.
 
-        `is_leaving` says that this node's own tables have the beginning of its removal, which cannot be cancelled.
+        `is_leaving` means that this node's own tables show the start of its removal, which cannot be canceled.
 
-        Raises `Removed` when that is proven, the last refusal when a peer refuses, `OtherCluster` when another cluster
-        answers at a peer's address, `Unavailable` when no peer can be reached.
+        Raises `Removed` if the removal is proven, the last refusal if a peer refuses, `OtherCluster` if another cluster
+        answers at a peer's address, and `Unavailable` if no peer is reachable.
         """
         known = self._keystore.chain()
         if not known:
@@ -105,7 +105,7 @@ class ReadmissionClient:
         refusals = [error for error in errors if not isinstance(error, Unavailable)]
         if is_current and not refusals:
             return None
-        # A refusal says more than a peer that could not be reached.
+        # A refusal is more informative than an unreachable peer.
         if refusals:
             raise refusals[-1]
         if errors:
@@ -119,7 +119,7 @@ class ReadmissionClient:
         links = manifest_chain.after(links, known)
         newest = manifest_chain.verify(links, cluster_id=self._cluster_id)
         with self._removal_checked(newest, is_leaving):
-            # The chain's generation is the smaller one while the generation that has admitted this node is pending.
+            # The chain's generation is lower while the generation that admitted this node is still pending.
             if newest.generation <= presented:
                 self._check_member(peer.address, self._keystore.roots([newest.generation])[0])
                 return None
@@ -134,14 +134,14 @@ class ReadmissionClient:
         except LinkRefused:
             if len(roots) < 2:
                 raise
-            # The newest root may be pending, so that the peer does not present it yet.
+            # The newest root may be pending, in which case the peer does not present it yet.
             return self._request_bundle(peer.address, roots[-2], known_part)
 
     @contextmanager
     def _removal_checked(self, newest: Manifest, is_leaving: bool) -> Iterator[None]:
-        """Turn an authenticated peer's refusal of a removed member into `Removed`, if there is a second witness.
+        """Convert an authenticated peer's "removed" refusal into `Removed`, if a second source confirms it.
 
-        That is the chain, or the log of a node that `is_leaving`.
+        That source is the manifest chain, or this node's own log if it `is_leaving`.
         """
         try:
             yield
@@ -153,7 +153,7 @@ class ReadmissionClient:
             raise Removed(error.message, subject=error.subject, remedy=error.remedy) from error
 
     def _check_member(self, address: Address, root: bytes) -> None:
-        """Raise the peer's refusal when this node is no member any more."""
+        """Ask the peer at `address` whether this node is still a member, and raise the peer's refusal if it is not."""
         with closing(dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False)) as stream:
             stream.receive()
             stream.send({"member": self._node_id})
@@ -164,7 +164,7 @@ class ReadmissionClient:
     def _request_bundle(
         self, address: Address, root: bytes, known_part: Callable[[Sequence[ManifestLink]], list[ManifestLink]]
     ) -> StoredTrust:
-        """Prove all of this node's keys to the peer at `address`, and store the bundle that it answers with."""
+        """Prove to the peer at `address` that this node holds its keys, and store the bundle sent in reply."""
         with closing(dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False)) as stream:
             challenge = field(stream.receive(), "nonce", bytes)
             own_nonce = secrets.token_bytes(NONCE_BYTES)
@@ -188,5 +188,5 @@ class ReadmissionClient:
 
 
 def _extended(before: list[ManifestLink], known: ManifestLink, links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Return the chain that the node knew, followed by the new links. So it still begins with the same root."""
+    """Return the chain that the node already knew plus the new links, so that it still starts with the same root."""
     return [*before[:-1], *manifest_chain.after(links, known)]
