@@ -1,7 +1,7 @@
-"""Turns an empty directory into a node's data directory: `init` creates a cluster, and `join` enters one.
+"""Turns an empty directory into a node's data directory: `init` creates a cluster, and `join` joins one.
 
-Nothing here starts a node. Programs never pass the parameter `load_mail`, because `raftcluster.assembly.operations`
-hands it in.
+Nothing here starts a node. Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations`
+injects it.
 """
 
 from __future__ import annotations
@@ -53,30 +53,30 @@ def init(
     author: str = "",
     progress: Callable[[str], None] = lambda text: None,
 ) -> str:
-    """Create a cluster, and make `path` the data directory of its first node.
+    """Create a cluster, with `path` as the data directory of its first node.
 
-    This starts no node. Open the directory afterwards with `Node.open`.
+    This does not start a node. Open the directory afterward with `Node.open`.
 
     Args:
         path: The data directory. It must be empty or missing.
         cluster: The name of the cluster.
         node: The name of the node.
-        listen: The address at which the node listens for other members, as `(host, port)` or `"host:port"`.
-        advertise: The address at which the other members reach the node. The default is `listen`. If that is a wildcard
-            address, the default is the node's name with the same port.
-        lab: It is only stored, and is accepted for compatibility.
-        mail: If false, the cluster has none of the mail features. This cannot be changed later, and the nodes that join
-            learn it from the cluster.
-        two_hosts: If true, the cluster is meant to have two voters. Its greylist then begins with the setting
-            `on_unavailable=local`, so that each host greylists while the other is down.
-        product: The program that runs the nodes, as `"name"` or `"name/version"`. Nodes link only if the name is the
-            same.
-        realm: The trust realm that all hosts of the cluster must share. The default is the Kerberos realm in which this
+        listen: The address on which the node listens for other members, as `(host, port)` or `"host:port"`.
+        advertise: The address at which the other members reach the node. Defaults to `listen` or, if that is a wildcard
+            address, to the node's name with the same port.
+        lab: Accepted for compatibility, and stored with the cluster.
+        mail: If false, the cluster has none of the mail features. This cannot be changed later, and joining nodes learn
+            it from the cluster.
+        two_hosts: If true, the cluster is meant to have two voters. Its greylist then starts with the setting
+            `on_unavailable=local`, so that each host keeps greylisting while the other is down.
+        product: The application that runs the nodes, as `"name"` or `"name/version"`. Nodes link only if the name is
+            the same.
+        realm: The trust realm that all hosts of the cluster must share. Defaults to the Kerberos realm in which this
             host is enrolled, or else `standalone`.
-        firewall: If true, the running node admits only members to its port, with an nftables table of its own. This has
-            no effect on a node that listens on loopback.
+        firewall: If true, the running node uses its own nftables table to admit only members to its port. This has no
+            effect on a node that listens on loopback.
         reason, author: Why the cluster is created, and by whom. Both are recorded in the audit trail.
-        progress: It is called with the text of each warning, for example about a foreign firewall rule that blocks the
+        progress: Called with the text of each warning, for example about an existing firewall rule that blocks the
             port.
 
     Returns:
@@ -85,8 +85,8 @@ def init(
     Raises:
         Rejected: A name or an address is invalid.
         StorageRefusal: The directory is not empty, or cannot be used.
-        MissingPrivilege: The node is to have a firewall table, and this user may not use nft.
-        Refusal: nft or the process that makes the certificates cannot be run.
+        MissingPrivilege: The node needs a firewall table, but this user may not use nft.
+        Refusal: nft or the process that creates the certificates cannot be run.
     """
     node = plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
@@ -134,23 +134,23 @@ def join(
     reason: str = "",
     progress: Callable[[str], None] = lambda text: None,
 ) -> Joined:
-    """Join a cluster, and make `path` the data directory of the new member.
+    """Join a cluster, with `path` as the data directory of the new member.
 
-    The call waits until the cluster has admitted the member, but starts no node. Once started, the node is a learner,
-    and becomes a voter when it has caught up. Calling again with the same directory and token is safe.
+    The call blocks until the cluster has admitted the member, but does not start a node. Once started, the node is a
+    learner, and becomes a voter when it has caught up. It is safe to retry with the same directory and token.
 
     Args:
-        path: The data directory. It must be empty or missing, unless an interrupted call has begun it.
+        path: The data directory. It must be empty or missing, or left over from an interrupted call.
         address: The address of a running member, as `(host, port)` or `"host:port"`.
-        token: The token that `node.members.invite` has returned on a member.
-        node: The name of the new node, which must be the invited one.
-        listen, advertise, product, realm, firewall: They have the same meaning as for `init`.
-        machines, extensions, features: What the program will pass to `Node.open`. The cluster admits the node only if
-            they fit those of its members.
-        arbiter: If true, the node is an arbiter. It votes and stores everything, but passes leadership on to others.
+        token: The token returned by `node.members.invite` on a member.
+        node: The name of the new node, which must match the invitation.
+        listen, advertise, product, realm, firewall: As for `init`.
+        machines, extensions, features: The values that the application will pass to `Node.open`. The cluster admits the
+            node only if they are compatible with those of its members.
+        arbiter: If true, the node is an arbiter. It votes and stores everything, but hands leadership to other members.
         reason: Why the node joins, in at most 253 bytes. It is recorded in the audit trail.
-        progress: It is called with the text of each warning. The addresses are tried in both directions, and there is a
-            warning for each that is replaced or does not answer.
+        progress: Called with the text of each warning. The addresses are tested in both directions, with a warning for
+            each one that is replaced or does not answer.
 
     Returns:
         An object with the new member's `node_id`, the `cluster`'s name, the `cluster_id`, the certificate `generation`
@@ -158,9 +158,9 @@ def join(
 
     Raises:
         Rejected: An argument is invalid, or the cluster does not admit the node. For example, the token has expired or
-            is of another cluster, or the programs or the clocks differ.
-        Unavailable: The member does not answer, or cannot admit a node now. Calling again may help.
-        LinkRefused: The member has refused the connection.
+            belongs to another cluster, or the applications or the clocks differ.
+        Unavailable: The member does not answer, or cannot admit a node right now. A retry may succeed.
+        LinkRefused: The member refused the connection.
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
     """
     offer = make_offer(load_mail, machines, extensions, features)
@@ -186,20 +186,20 @@ def join(
 def existing_node(
     path: str | os.PathLike[str], name: str | None = None, cluster: str | None = None, *, mail: bool | None = None
 ) -> dict[str, Any] | None:
-    """Find out whether `path` is a node's data directory already. The node may be running.
+    """Check whether `path` is already a node's data directory. The node may be running.
 
     Args:
-        path: The directory to look at. It need not exist.
+        path: The directory to check. It need not exist.
         name: If given, the node must have this name.
         cluster: If given, the node's cluster must have this name.
         mail: If True, the cluster must have been created with mail; if False, without.
 
     Returns:
-        A dict with the keys `cluster`, `cluster_id`, `node` and `node_id`. The result is None if there is no node, or
-        if its cluster was destroyed.
+        A dict with the keys `cluster`, `cluster_id`, `node` and `node_id`, or None if there is no node or its cluster
+        was destroyed.
 
     Raises:
-        StorageRefusal: The node or its cluster has another name than the given one, or `mail` does not fit.
+        StorageRefusal: The name of the node or its cluster differs from the given one, or `mail` does not match.
         StorageFailed: The file that describes the node is damaged.
     """
     file = Path(path, "node.json")
@@ -242,16 +242,16 @@ def request_certificate(
 ) -> JoinRequestFile:
     """Write a request to join a cluster, for a host that cannot connect to a member yet.
 
-    This is the first of three steps. In the second, carry the request to a member, pass its content to
-    `node.certs.export`, and save the result with `write_bundle`. In the third, carry that bundle back and call
-    `import_bundle`. Private keys never leave their hosts. Calling again is safe.
+    This is the first of three steps. Second, carry the request to a member, pass its content to `node.certs.export`,
+    and save the result with `write_bundle`. Third, carry that bundle back and call `import_bundle`. Private keys never
+    leave their hosts. It is safe to call this again.
 
     Args:
         path: The data directory of the new node.
-        file: The file to which the request is written.
-        node, listen, advertise, product, realm, firewall, progress: They have the same meaning as for `init`.
-        machines, extensions, features: They have the same meaning as for `join`.
-        mail: Pass False if the cluster was created without mail. This host cannot ask the cluster.
+        file: The file to write the request to.
+        node, listen, advertise, product, realm, firewall, progress: As for `init`.
+        machines, extensions, features: As for `join`.
+        mail: Pass False if the cluster was created without mail, since this host cannot ask the cluster.
 
     Returns:
         The request that was written.
@@ -296,18 +296,18 @@ def make_offer(
     extensions: GivenExtensions,
     features: Sequence[str],
 ) -> Callable[[bool], Offer]:
-    """Return a function that says what this program runs in a cluster with or without mail. Raises `Rejected`."""
+    """Return a function that gives the application's `Offer` for a cluster with or without mail. Raises `Rejected`."""
 
     def offer(has_mail: bool) -> Offer:
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail, extensions))
         return Offer(everything.schemas(), checked(everything.supported_features(features)))
 
-    offer(False)  # A mistake in the arguments is reported before a directory is made or a member is asked.
+    offer(False)  # Report bad arguments before creating a directory or contacting a member.
     return offer
 
 
 def own_addresses(node: str, listen: Address | str, advertise: Address | str | None) -> tuple[Address, Address]:
-    """Return the address to listen at and the address for the other members, with the defaults that `init` describes.
+    """Return the addresses to listen on and to advertise, with the defaults described in `init`.
 
     Raises:
         Rejected: An address is malformed.
@@ -321,9 +321,9 @@ def own_addresses(node: str, listen: Address | str, advertise: Address | str | N
 
 
 def firewall_record(listen: Address, firewall: bool, progress: Callable[[str], None]) -> Mapping[str, Any] | None:
-    """Return the record of the firewall's rules before the node exists, for node.json.
+    """Return a record, for node.json, of the firewall rules as they are before the node is created.
 
-    The result is None if the node uses no firewall table, or listens on loopback. The errors are those of `Nft`.
+    Returns None if the node uses no firewall table or listens on loopback. Raises the same errors as `Nft`.
     """
     return Nft().prepare(listen[1], progress) if firewall and not is_loopback(listen[0]) else None
 

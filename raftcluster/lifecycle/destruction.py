@@ -1,8 +1,8 @@
-"""Destroys a cluster.
+"""Destruction of a cluster, from the operator's request to the removal of the last file.
 
-`ClusterDestruction` plans and decides the destruction on a running node, and `finish` completes it on a stopped one.
-The steps in between are in `membership`: `tombstone` collects signatures, and `destruction_recorder` records them and
-marks the data directory.
+`ClusterDestruction` plans and commits the destruction on a running node, and `finish` completes it on a stopped one.
+The steps in between are in `membership`: `destruction` collects the signatures for the `tombstone`, and
+`destruction_recorder` records it and marks the data directory.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ UNREACHED: Final = (
 
 
 class ClusterDestruction:
-    """Does a node's part in destroying the cluster.
+    """A running node's part in destroying the cluster.
 
-    Any thread but the tick thread may use it. Its errors are those of `Members`.
+    May be used from any thread except the tick thread. Raises the same errors as `Members`.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class ClusterDestruction:
         quorum: Callable[[], Quorum],
         notes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        """`notes` returns what the node's extensions tell the operator."""
+        """Connect to the node. `notes` returns the notes that the node's extensions have for the operator."""
         self._host = host
         self._directory = directory
         self._open_stream = open_stream
@@ -80,16 +80,16 @@ class ClusterDestruction:
     def destroy(
         self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
     ) -> str:
-        """Decide to destroy the cluster named `confirm`. The decision is committed when the call returns.
+        """Commit to destroying the cluster named `confirm`. The decision is committed when the call returns.
 
-        Programs that a push has installed are removed as well, unless `keep_software` is set.
+        Software installed by `push` is removed as well, unless `keep_software` is set.
 
         Returns:
             The id of the event that every node records before it removes data. Calling again returns the same id.
 
         Raises:
-            Rejected: The cluster has another name, or there are other members and `every_node` is not set.
-                Or one of two voters has given up its vote, so that it could not sign (code `endorsement-needed`).
+            Rejected: The cluster has a different name, or there are other members and `every_node` is not set. Also
+                raised if one of two voters has given up its vote, and so could not sign (code `endorsement-needed`).
         """
         self._check_signers()
         command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
@@ -101,11 +101,11 @@ class ClusterDestruction:
             check_nobody_away(view, self._quorum(), "the tombstone")
 
     def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
-        """Return the plan of each node: "node", "node_id", "reached", and its "steps" in their order.
+        """Return each node's teardown plan, without changing anything.
 
-        This changes nothing.
+        Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order.
 
-        Raises `Rejected` as `destroy` does while one of two voters has given up its vote.
+        Like `destroy`, raises `Rejected` while one of two voters has given up its vote.
         """
         self._check_signers()
         rows: list[dict[str, Value]] = []
@@ -130,14 +130,14 @@ class ClusterDestruction:
         return [str(each) for each in steps]
 
     def answer_plan(self, request: Value) -> Value:
-        """Return the answer to a member's request for the plan, or None if it is another request."""
+        """Answer a member's request for this node's plan. Return None if `request` is a different request."""
         for keep_software, known in _PLAN_REQUESTS.items():
             if request == known:
                 return {"answer": [*self.steps(keep_software)]}
         return None
 
     def steps(self, keep_software: bool = False) -> list[str]:
-        """Return the plan of this node."""
+        """Return this node's teardown plan as a list of human-readable steps."""
         directory = self._directory
         node = self._directory.read_node()
         kept = archive(directory.path)
@@ -166,9 +166,9 @@ class ClusterDestruction:
     def progress(self) -> dict[str, Value]:
         """Return the progress of the destruction as a dict.
 
-        "event_id" is None before the decision. "signed", "recorded" and "missing" have names of members, and "needed"
-        is the number of signatures that the tombstone needs. "tombstone" is the path that it will have. "notes" say
-        what stays on this host, and what its operator has to do.
+        "event_id" is None before the decision. "signed", "recorded" and "missing" list member names, and "needed" is
+        the number of signatures that the tombstone needs. "tombstone" is the path that the tombstone will have. "notes"
+        describe what stays on this host, and what its operator has to do.
         """
         view = read(self._host)
         facts = facts_of(view)
@@ -200,7 +200,7 @@ class ClusterDestruction:
 
 
 def start_teardown(work: Callable[[], None]) -> None:
-    """Run `work` on a thread for which the process waits at its end.
+    """Run `work` on a non-daemon thread, so that the process waits for it before exiting.
 
     Raises:
         Unavailable: No thread can be started.
@@ -213,12 +213,12 @@ def start_teardown(work: Callable[[], None]) -> None:
 
 
 def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
-    """Remove what is left of the node in a marked directory: its firewall table, its mark, its data and the directory.
+    """Remove what is left of the node in a marked directory: its firewall table, mark, data, and the directory.
 
-    Calling again is safe.
+    Idempotent.
 
     Raises:
-        Refusal: The firewall's table or a file cannot be removed. The rest is removed, and the directory stays marked.
+        Refusal: The firewall table or a file cannot be removed. The rest is removed, and the directory stays marked.
     """
     marked = cleanup.read_marker(path)
     if marked.software and cleanup.is_wiped(path):
@@ -260,7 +260,7 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
 
 
 def refuse_destroyed(path: str | os.PathLike[str], outlet: SystemLog | None, nft: Nft | None) -> None:
-    """If the directory is marked, `finish` it and raise `Refusal`."""
+    """If the directory is marked as destroyed, `finish` its teardown and raise `Refusal`."""
     if cleanup.is_marked(path):
         finish(path, outlet=outlet, nft=nft)
         raise Refusal(
@@ -273,25 +273,25 @@ def refuse_destroyed(path: str | os.PathLike[str], outlet: SystemLog | None, nft
 def bury(
     path: str | os.PathLike[str], tombstone: bytes, *, outlet: SystemLog | None = None, nft: Nft | None = None
 ) -> str:
-    """Remove a stopped node that has missed the destruction of its cluster.
+    """Remove a stopped node that missed the destruction of its cluster.
 
-    Its data, its data directory and its firewall table are removed. If root calls this and a push has installed the
-    program for this node, the program is removed as well, unless the cluster was destroyed with `keep_software`.
+    Its data, its data directory and its firewall table are removed. If the caller is root and `push` installed the
+    software for this node, the software is removed as well, unless the cluster was destroyed with `keep_software`.
 
     Args:
         path: The data directory of the node.
         tombstone: The content of a tombstone file, which proves the destruction. The cluster's other hosts keep one
-            beside their former data directories.
-        outlet: The system log that gets the events, as for `Node.open`.
-        nft: A replacement for the access to nftables, for tests.
+            next to their former data directories.
+        outlet: The system log that receives the events, as for `Node.open`.
+        nft: A replacement for the nftables interface, for tests.
 
     Returns:
         The id of the event that records the destruction.
 
     Raises:
-        Rejected: The tombstone is invalid, or is of another cluster.
-        StorageRefusal: A process uses the directory, or it is not a data directory.
-        Refusal: The firewall table or a file cannot be removed, or the disk has failed. Fix that, and call again.
+        Rejected: The tombstone is invalid, or belongs to another cluster.
+        StorageRefusal: The directory is in use by a process, or is not a data directory.
+        Refusal: The firewall table or a file cannot be removed, or the disk failed. Fix that, and call again.
     """
     if cleanup.is_marked(path):
         event_id = cleanup.read_marker(path).event_id
@@ -313,13 +313,13 @@ def bury(
                         f"{path}: {error}", subject=str(path), remedy="mend the disk, then repeat it"
                     ) from error
     finish(path, outlet=outlet, nft=nft)
-    # No supervisor will do it. The node's user could have changed the marker, so the prefix is not read from there.
+    # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
     if os.geteuid() == 0 and cleanup.is_marked(path) and (prefix := installed_software.prefix_for(path)):
         installed_software.remove(prefix)
     return event_id
 
 
 def _size(path: Path) -> str:
-    """Return how much a removal of `path` deletes. The target of a link stays, and so it does not count."""
+    """Return the formatted size of what removing `path` deletes. Symlink targets stay, so they are not counted."""
     size = sum(each.stat().st_size for each in tree_without_links(path) if is_file(each))
     return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"

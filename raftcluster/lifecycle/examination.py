@@ -1,8 +1,8 @@
-"""Examines a data directory, and says what is there and what is missing. This changes nothing.
+"""Read-only examination of a data directory, which reports what is there and what is missing.
 
-The start of a node, `status`, `verify --offline`, `rejoin` and `recover` all go by `examine`, so they agree. It reads
-what a start needs anyway, which is the log and a few small files. Only `scrub` reads the rows of the tables.
-`DataDirectory` checks VERSION and node.json, without which a directory is not that of a node.
+Node startup, `status`, `verify --offline`, `rejoin` and `recover` all rely on `examine`, so they agree with each other.
+It reads only what startup needs anyway: the log and a few small files. Only `scrub` reads the rows of the tables.
+`DataDirectory` checks VERSION and node.json, without which a directory is not a node's.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from raftcluster.storage.log import StoredLog, read_log
 from raftcluster.storage.tables import read_checkpoint
 
 STARTED: Final = "STARTED"
-"""This file in the data directory says that the node has run before, and so must have a log."""
+"""Marker file in the data directory, showing that the node has run before and so must have a log."""
 
 
 class Part(StrEnum):
-    """A part of a data directory that can be damaged. The value is its path there."""
+    """A part of a data directory that can be damaged. The value is its path within the directory."""
 
     TABLES = "tables"
     LOG = "log"
@@ -49,11 +49,11 @@ class DirectoryReport:
     """What a data directory holds, and what it lacks."""
 
     log: StoredLog
-    """This is the log, as far as it can be read."""
+    """The log, as far as it can be read."""
     anchor: Anchor | None
-    """The tables end at this place in the log. It is None if they have no checkpoint that can be read."""
+    """The log position of the tables' checkpoint, or None if they have no readable checkpoint."""
     faults: dict[Part, StorageFailed]
-    """Maps each part that keeps the node from starting to the reason. The gravest comes first."""
+    """The error for each part that prevents the node from starting, most serious first."""
 
     @property
     def has_lost_tables(self) -> bool:
@@ -62,21 +62,21 @@ class DirectoryReport:
 
     @property
     def has_whole_log(self) -> bool:
-        """True if the log is intact and has never been cut, so that a node can rebuild its tables from it."""
+        """True if the log is intact and was never compacted, so that a node can rebuild its tables from it."""
         entries = self.log.image.entries
         return Part.LOG not in self.faults and bool(entries) and entries[0][INDEX] == 1
 
     @property
     def data_fault(self) -> StorageFailed | None:
-        """The fault by which replicated data is missing, if there is one."""
+        """The fault in the tables or the log, if any, which means that replicated data is missing."""
         return self.faults.get(Part.TABLES) or self.faults.get(Part.LOG)
 
 
 def examine(directory: DataDirectory) -> DirectoryReport:
-    """Examine a directory that no node uses. The caller need not hold its lock.
+    """Examine a directory that no node is using. The caller need not hold its lock.
 
     Raises:
-        StorageRefusal, MissingPrivilege: A file cannot be read for another reason than damage.
+        StorageRefusal, MissingPrivilege: A file cannot be read for a reason other than damage.
     """
     faults: dict[Part, StorageFailed] = {}
 
@@ -131,12 +131,12 @@ def has_run(directory: DataDirectory) -> bool:
 
 
 def read_evidence(directory: DataDirectory, cluster_id: str) -> Evidence:
-    """Return what the rollback detector has saved in this cluster. Raises `StorageFailed` if the file is damaged."""
+    """Return the rollback detector's saved evidence for this cluster. Raises `StorageFailed` if it is damaged."""
     file = directory.path / Part.RECEIPTS
     stored = read_object(file)
     if stored is None:
         return Evidence()
     if (evidence := Evidence.from_value(stored)) is None:
         raise damaged(file, "it holds no receipts")
-    # `recover` makes a new cluster in the same directory, and the former cluster's evidence does not count there.
+    # `recover` creates a new cluster in the same directory, to which the former cluster's evidence does not apply.
     return evidence if stored.get("cluster_id") == cluster_id else Evidence()

@@ -19,19 +19,19 @@ _REMEDY: Final = "turn it off once with nftables installed, as root or with CAP_
 def set_firewall(
     path: str | os.PathLike[str], firewall: bool, *, progress: Callable[[str], None] = lambda text: None
 ) -> None:
-    """Choose whether a stopped node keeps an nftables table. The node remembers the choice.
+    """Turn the nftables table of a stopped node on or off. The choice is persistent.
 
-    If the table cannot be deleted, the node keeps its firewall, and has the alarm `firewall` for as long as it cannot
-    use nft. A table that was left behind would lock new members out unnoticed.
+    If the table cannot be deleted, the node keeps its firewall, and raises the `firewall` alarm for as long as it
+    cannot use nft. Otherwise a leftover table would silently lock out new members.
 
     Args:
         path: The data directory of the node.
-        firewall: It has the same meaning as for `init`. If it is false, the node's table is deleted.
-        progress: It is called with the text of each warning, for example if the choice cannot be carried out.
+        firewall: As for `init`. If false, the node's table is deleted.
+        progress: Called with the text of each warning, for example if the choice cannot be applied.
 
     Raises:
-        StorageRefusal: A node uses the directory, or it is not a data directory.
-        MissingPrivilege, Refusal: The node is to have a table, and nft cannot be used.
+        StorageRefusal: The directory is in use by a node, or is not a data directory.
+        MissingPrivilege, Refusal: The node needs a table, but nft cannot be used.
     """
     if is_marked(Path(path)):  # The cluster is destroyed, and the next start deletes the table with everything else.
         return

@@ -1,4 +1,4 @@
-"""Keeps the error with which a node has last ended, so that `raftcluster status` can name it while no node runs."""
+"""Persists the error with which a node last exited, so that `raftcluster status` can show it while the node is down."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ FILE: Final = "failure.json"
 
 
 class LastFailure(NamedTuple):
-    """The content of the file."""
+    """The error with which a node last exited, as stored in failure.json."""
 
     cluster_id: str
-    """`recover` makes a new cluster in the same directory, for which an earlier failure does not count."""
+    """The cluster in which the failure occurred. It does not apply to a new one that `recover` creates here."""
     message: str
     remedy: str
     corrupt_folder: str
-    """If stored data was corrupt, this is the name of its folder in the data directory."""
+    """If stored data was corrupt, the name of its folder in the data directory."""
 
 
 @contextmanager
 def noting_failure(path: Path) -> Iterator[None]:
-    """Note an error that the block raises, and pass it on."""
+    """Record any exception that the block raises, and re-raise it."""
     try:
         yield
     except Exception as error:
@@ -40,8 +40,8 @@ def noting_failure(path: Path) -> Iterator[None]:
 
 
 def note_failure(path: Path, error: Exception) -> None:
-    """Store the error if the directory has a node. A disk that takes no writes is left for `status` to find."""
-    if lock_holder(path) not in (None, os.getpid()):  # The error is that of a second process, and not of the node.
+    """Store the error if the directory has a node. Best effort: `status` detects an unwritable disk on its own."""
+    if lock_holder(path) not in (None, os.getpid()):  # The error comes from a second process, not from the node.
         return
     if isinstance(error, RaftclusterError):
         message = error.message
@@ -51,19 +51,19 @@ def note_failure(path: Path, error: Exception) -> None:
         remedy = "look for the traceback in the node's log, and correct the cause"
     corrupt_folder = Path(error.subject).name if isinstance(error, CorruptData) else ""
     with suppress(RaftclusterError, OSError):
-        check_version(path)  # `status` finds that fault by itself, and a note would outlast the repair.
+        check_version(path)  # `status` detects this fault on its own, and a record would outlive the repair.
         failure = LastFailure(DataDirectory.look(path).read_node()["cluster_id"], message, remedy, corrupt_folder)
         replace_file(path / FILE, json.dumps(failure._asdict()).encode())
 
 
 def forget_failure(path: Path) -> None:
-    """Delete the note, because the node has started."""
+    """Delete the recorded failure, once the node has started successfully."""
     with suppress(OSError):
         (path / FILE).unlink()
 
 
 def read_failure(path: Path, cluster_id: str) -> LastFailure | None:
-    """Return the failure that no successful start has followed, or None if none is known."""
+    """Return the last failure if no successful start has followed it, or else None."""
     try:
         content = read_object(path / FILE) or {}
     except RaftclusterError:

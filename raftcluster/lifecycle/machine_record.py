@@ -1,12 +1,12 @@
-"""The file machines.json records the state machines with which a data directory was used.
+"""The file machines.json, which records the state machines with which a data directory was used.
 
-A restarted node replays its log. If a state machine were missing then, its acknowledged commands would be refused, and
-lost with the next checkpoint. So a directory is opened only with all state machines with which it was used, in the same
-or later schema versions. The file is written when the directory is opened. Migrations since then are read from the
-checkpoint.
+A restarted node replays its log. If a state machine were missing at that point, its acknowledged commands would be
+rejected, and then lost at the next checkpoint. A directory can therefore be opened only with all the state machines
+with which it was used, at the same or later schema versions. The file is written when the directory is opened.
+Migrations since then are read from the checkpoint.
 
-A directory without the file is new, or is of a version that did not write it. The tables and the log then show the
-names.
+A directory without the file is either new or from a version that did not write it. The names are then inferred from the
+tables and the log.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ FILE: Final = "machines.json"
 
 @dataclass(frozen=True, slots=True)
 class MachineRecord:
-    """The content of the file."""
+    """The content of machines.json."""
 
     schemas: dict[str, int] = field(default_factory=dict)
     migrating: list[str] = field(default_factory=list)
-    """Machines whose migration this node may have reported. It can take effect while the node is down."""
+    """Machines whose migration this node may have reported. A migration can take effect while the node is down."""
     position: list[int] = field(default_factory=list)
-    """The checkpoint's index, and the last entry's index and term, when this was recorded."""
+    """The checkpoint's index, and the last entry's index and term, at the time of this record."""
     former: MachineRecord | None = None
-    """The previous record, which still holds while `position` is unchanged.
+    """The previous record, which still applies as long as `position` is unchanged.
 
-    A wrong program that its peers have refused must not bar the right one from the directory.
+    Starting the wrong application, which the peers then refuse, must not lock the right one out of the directory.
     """
 
 
@@ -94,7 +94,7 @@ def write(directory: DataDirectory, record: MachineRecord) -> None:
 
 
 def checkpoint_schemas(directory: DataDirectory, store: LmdbTableStore) -> dict[str, int]:
-    """Return the schemas with which the checkpoint was written, or 0 where only the name is known."""
+    """Return the schema versions with which the checkpoint was written, with 0 where only the name is known."""
     record = read(directory) or _inferred(store, [])
     anchor = store.anchor()
     if record.former is not None and anchor is not None and record.position[:1] == [anchor[0]]:

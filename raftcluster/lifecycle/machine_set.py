@@ -1,11 +1,11 @@
-"""The state machines of a program, and the choice of those that run at a place in the log. See `raftcluster.migration`.
+"""An application's state machines, and which of them run at a given log position (see `raftcluster.migration`).
 
-A program that has only the new machine must never apply an entry from before the migration. It could find such an entry
-in two places:
+An application that has only the new version of a machine must never apply an entry from before the migration. It could
+encounter such an entry in two places:
 
-1. In its own log. So `machine_record` demands the old machine until the migration is in the checkpoint.
+1. In its own log. So `machine_record` requires the old machine until the migration is in the checkpoint.
 2. In a peer's log, when it joins. So a node's hello names the new schema only once the migration is in its checkpoint
-   and the beginning of its log is cut. A joiner then gets a snapshot.
+   and the start of its log has been compacted. A joiner then receives a snapshot.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from raftcluster.transport.handshake import NAME_THE_APP
 
 
 class MachineSet:
-    """The state machines of the core, of the extensions and of the embedder. Any thread may use it.
+    """The state machines of the core, the extensions and the application. May be used from any thread.
 
-    In all methods, `enabled` are the features that a cluster has enabled.
+    In all methods, `enabled` lists the features that a cluster has enabled.
     """
 
     def __init__(
@@ -48,9 +48,9 @@ class MachineSet:
         extensions: Sequence[Extension] = (),
         wrap: Callable[[StateMachine], StateMachine] = lambda machine: machine,
     ) -> None:
-        """Raises `Rejected` for a name that is used twice, or an invalid name of a table.
+        """Collect and validate the state machines. Raises `Rejected` for a duplicate name or an invalid table name.
 
-        `wrap` returns what runs in place of one of the embedder's machines. A test's cluster records them with it.
+        `wrap` returns what runs in place of each of the application's machines. Test clusters use it to record them.
         """
         self._wrap = wrap
         of_extensions = [machine for each in extensions for machine in _checked(each.machines)]
@@ -61,11 +61,11 @@ class MachineSet:
         self.gated_features = sorted({feature for each in built_in for feature in each.features.additions})
         """The features that the core and the extensions support."""
         self.default_features = sorted({feature for each in built_in for feature in each.features.by_default})
-        """Those of them that are enabled without a request."""
+        """The subset of features that are enabled without a request."""
         self.embedded = [each.name for each in embedders]
-        """The names of the embedder's machines, which run under `watch`."""
+        """The names of the application's machines, which run under `watch`."""
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]
-        """These extensions limit how far one host's clock is believed."""
+        """The extensions that limit how far a single host's clock is trusted."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
         if any(getattr(each.old, "_has_methods", False) and each.new is not None for each in self.migrations):
@@ -74,7 +74,7 @@ class MachineSet:
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
         """The latest version of each machine, which can read the rows of the earlier one."""
         self.versions = [*self.latest, *(each.old for each in self.migrations if each.old is not None)]
-        """Those, and the earlier ones."""
+        """All versions of the machines: those in `latest`, and the ones that they migrate from."""
         names = [Ring.MACHINE, *(each.name for each in self.latest)]
         for machine in self.latest:
             if names.count(machine.name) > 1:
@@ -104,21 +104,21 @@ class MachineSet:
         return {machine.name: machine.schema for machine in self.running(enabled)}
 
     def supported_features(self, embedders: Collection[str]) -> list[str]:
-        """Return all features that this program supports, given those that the embedder names."""
+        """Return all supported features, given the features that the application declares in `embedders`."""
         return [*self.gated_features, *to_names(embedders), *self._migration_features]
 
     def missing_features(self, enabled: Collection[str], embedders: Collection[str] | None) -> str:
-        """Return the reason to refuse data that has these features enabled; empty if this program supports them all.
+        """Return the reason to refuse data with the `enabled` features, or "" if all of them are supported.
 
-        `embedders` are the features of the embedding program. With None it has not named them, and `Node.open` checks
-        them later.
+        `embedders` lists the application's own features. None means that it has not declared them, and `Node.open`
+        checks them later.
         """
         if embedders is None:
             embedders = [name for name in enabled if not name.startswith(ON_REQUEST)]
         return lacking(enabled, [*self.gated_features, *to_names(embedders)])
 
     def hello(self, enabled: Collection[str]) -> dict[str, Value]:
-        """Return the fields of the hello for a checkpoint with these features.
+        """Return the state machine fields of the hello, for a checkpoint with the `enabled` features.
 
         `transport.handshake.differing_machines` compares these fields between two nodes.
         """
@@ -132,7 +132,7 @@ class MachineSet:
     def check(self, held: Mapping[str, int], enabled: Collection[str], holder: str) -> None:
         """Raise `DataVersion` unless these machines can work on the data of `holder`.
 
-        `held` has the schemas with which that data was last run.
+        `held` gives the schema versions with which that data was last used.
         """
         running = self.schemas(enabled)
         needed = schemas_after(held, enabled)
@@ -166,7 +166,7 @@ class MachineSet:
 
 
 class Migrator:
-    """Makes an applier run the machines that the enabled features call for.
+    """Switches an applier to the state machines that the enabled migrations require.
 
     Only the thread that applies entries may use it.
     """
@@ -177,14 +177,14 @@ class Migrator:
         self._store = store
         self._done: set[str] = set()
         self.schemas = machines.schemas()
-        """Maps the name of each running machine to its schema. Any thread may read it."""
+        """The schema version of each running machine, by name. May be read from any thread."""
         self.on_tables()
 
     def on_entry(self) -> None:
-        """Switch the machines of each newly enabled migration. Call this after each command for `cluster`.
+        """Switch machines for each newly enabled migration. Call this after every `cluster` command.
 
         Raises:
-            DataVersion: The entry has enabled a migration that this program does not know.
+            DataVersion: The entry enabled a migration that this application does not know.
         """
         new = self._enabled() - self._done
         if unknown := sorted(new - {each.feature for each in self._machines.migrations}):
@@ -197,7 +197,7 @@ class Migrator:
             self.on_tables()
 
     def on_tables(self) -> None:
-        """Call after the tables were replaced by a snapshot. Raises `DataVersion` if they need other machines."""
+        """Reselect the machines after a snapshot replaces the tables. Raises `DataVersion` if they do not fit."""
         self._done = done = self._enabled()
         if not done:
             return
@@ -219,7 +219,7 @@ def checkpoint_features(store: LmdbTableStore) -> list[str]:
 
 
 def _checked(machines: object) -> list[Any]:
-    """Raise `Rejected` for mistakes that would otherwise show only when a command is applied."""
+    """Return `machines` as a list. Raises `Rejected` for mistakes that would otherwise surface only in `apply`."""
     if not isinstance(machines, Iterable):
         raise invalid("machines", machines, "give a list of state machines")
     found = list(machines)

@@ -1,4 +1,4 @@
-"""Finds this host among the names of members, which are often longer or shorter than its host name."""
+"""Identifies this host among member names, which are often longer or shorter forms of its host name."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def named_like_this_host(names: Collection[str]) -> list[str]:
 
 
 def name_among(names: Collection[str]) -> str | None:
-    """Return the one name that fits the host name, or else an address of this host. It may wait for name servers."""
+    """Return the only one of `names` that matches this host by name or else by address, or None. May block on DNS."""
     found = named_like_this_host(names)
     if len(found) != 1:
         found = [name for name in found or names if any(map(sockets.is_local, sockets.addresses(name)))]

@@ -1,4 +1,4 @@
-"""The choice of a node's extensions: those for mail, unless the cluster was created without, and the program's own."""
+"""Selection of a node's extensions: the mail extensions, unless the cluster has no mail, plus the application's own."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.migration import Migration
 
 LoadMail = Callable[[], Sequence[Extension]]
-"""Returns new mail extensions. The library does not import them: `raftcluster.assembly` hands this function in."""
+"""A factory for the mail extensions. The library does not import them, so `raftcluster.assembly` injects this."""
 
 GivenExtensions = Sequence[Extension | Callable[[], Extension]]
-"""A program's own extensions. Each is an instance, or a class or function that makes one."""
+"""An application's own extensions. Each is an instance, or a class or function that creates one."""
 
 _FOLDER: Final = re.compile(r"[a-z][a-z0-9_-]*")
 _FOLDERS_OF_THE_CORE: Final = ("certificates", "destroyed", "former", "genesis", "local", "log", "tables", "web")
@@ -35,7 +35,7 @@ _HOOKS: Final = [name for name, value in vars(Extension).items() if callable(val
 
 
 def choose_extensions(load_mail: LoadMail, has_mail: bool, given: GivenExtensions) -> list[Extension]:
-    """Return the extensions of a node, in the order in which they are opened. Raises `Rejected` for a wrong one."""
+    """Return a node's extensions in the order in which they are opened. Raises `Rejected` if one is invalid."""
     if not isinstance(given, Iterable):
         raise invalid("extensions", given, "give a list of extensions")
     extensions = [*(load_mail() if has_mail else ()), *map(_instance, given)]
@@ -68,7 +68,7 @@ def _instance(given: object) -> Extension:
 
 
 def _check_lists(extension: Extension) -> None:
-    """Refuse a single item in place of a list, and a generator, which would be empty for its second reader."""
+    """Reject a single item in place of a list, and also a generator, which would be empty when read a second time."""
     for attribute, kind in _LISTS.items():
         items = getattr(extension, attribute)
         is_list = isinstance(items, Iterable) and not isinstance(items, str | Iterator)
@@ -78,7 +78,7 @@ def _check_lists(extension: Extension) -> None:
 
 
 def _check_machines(extension: Extension) -> None:
-    """Refuse a trail without its machine, and a gated machine in a `Migration`, where it would get no gate."""
+    """Reject an audit trail without its machine, and a gated machine in a `Migration`, where it would get no gate."""
     names = {getattr(each, "name", None) for each in extension.machines}
     for trail in extension.audit_trails:
         if trail.machine not in names:

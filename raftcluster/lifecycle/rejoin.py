@@ -1,18 +1,18 @@
-"""Rejoining: a member whose data must not be used any more joins again, under its name and with a new id.
+"""Rejoining: a member whose data must no longer be used joins again, under the same name but with a new id.
 
-    1 join      The node makes a token of its own, and joins with it into `rejoin-CLUSTER/new`. Its request is signed
-                with its member key, for which a running member removes it and accepts the token
+    1 join      The node creates its own token, and joins with it into `rejoin-CLUSTER/new`. Its request is signed
+                with its member key, so a running member removes it and accepts the token
                 (see `membership.joining.admission`).
-    2 decide    `rejoin.json` is written. From now on no node starts in the directory.
+    2 decide    `rejoin.json` is written. While it exists, no node starts in the directory.
     3 exchange  The old data moves to `former/OLD-ID`, the new data takes its place, and `rejoin.json` is removed.
 
-The new member begins with a snapshot that is newer than its admission, even if the leader still has its whole log. So
-it never runs the command again that may have made it differ (see `node.replication`).
+The new member starts from a snapshot that is newer than its admission, even if the leader still has its whole log. It
+therefore never re-runs the command that may have made it diverge (see `node.replication`).
 
-The old data is untouched until the cluster has admitted the new member, so `recover` stays possible if it does not.
-Everything happens inside the data directory, which may be a mount point. Each step can be repeated after a crash.
+The old data is untouched until the cluster has admitted the new member, so `recover` remains possible if admission
+fails. Everything happens inside the data directory, which may be a mount point. Each step can be retried after a crash.
 
-Programs never pass the parameter `load_mail`, because `raftcluster.assembly.operations` hands it in.
+Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
 _STAYING: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "web", *SYSTEM_NAMES])
-"""These belong to the host and not to the member, as do the event log and the folders of extensions."""
+"""Entries that stay because they belong to the host, not the member. So do the event log and extensions' folders."""
 
 _RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
@@ -74,14 +74,14 @@ _INVITE: Final = (
     "a host that is not to vote needs invite --observer"
 )
 _LACKING_MEMBERS: Final = ("no-quorum", "endorsement-needed")
-"""A refusal with one of these codes means that too few members run."""
+"""Refusal codes meaning that too few members are running."""
 _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
     **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), _INVITE),
     "no-quorum": _RECOVER,
     "token-name": "if {0} was renamed, give its present name with --node",
 }
-"""Maps the code of a refusal to the remedy for a node that rejoins. {0} stands for the node's name."""
+"""The remedy for a rejoining node, by refusal code. {0} is the node's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,20 +110,20 @@ def rejoin(
     reason: str = "",
     progress: Callable[[str], None] = lambda text: None,
 ) -> Rejoined:
-    """Replace the stopped member in `path` by a new member, for when its data must not be used any more.
+    """Replace the stopped member in `path` with a new member, for when its data must no longer be used.
 
-    The new member has another id, but keeps the name, the addresses, the node-local values and the logs. The old
+    The new member has a different id, but keeps the name, the addresses, the node-local values and the logs. The old
     replicated data is set aside, and the next `Node.open` fetches a snapshot of the leader's tables, so that no earlier
     command runs again. After an interruption, call this again.
 
     Args:
         path: The data directory of the stopped node.
         address: The address of the member to ask. By default, all members that this node knows are tried.
-        token: A token from `node.members.replace` or `node.members.invite`. It is needed only if the members no longer
-            accept this node's key.
-        node: The member's name. It is needed only if the member was renamed and its data does not know that.
-        product: The program that runs the node. The default is the one that the data directory records.
-        machines, extensions, features, reason, progress: They have the same meaning as for `join`.
+        token: A token from `node.members.replace` or `node.members.invite`. Needed only if the members no longer accept
+            this node's key.
+        node: The member's name. Needed only if the member was renamed and its data does not reflect that.
+        product: The application that runs the node. Defaults to the one recorded in the data directory.
+        machines, extensions, features, reason, progress: As for `join`.
 
     Returns:
         An object with the names `cluster` and `node`, the new `node_id`, the `former_id`, and the folder `former_data`
@@ -131,11 +131,11 @@ def rejoin(
 
     Raises:
         Rejected: The cluster has no quorum (code `no-quorum`), the member was removed (`removed`), its key is outdated
-            (`pin`), or the members run a version that cannot do this (`older-version`). The reasons of `join` apply,
-            too.
-        Unavailable: No member has answered.
-        StorageRefusal: The node is running, or a folder with its data is a mount point or a link.
-        MissingPrivilege: The node has a firewall table, and this user may not use nft.
+            (`pin`), or the members run a version that does not support this (`older-version`). The reasons listed for
+            `join` also apply.
+        Unavailable: No member answered.
+        StorageRefusal: The node is running, or a folder with its data is a mount point or a symlink.
+        MissingPrivilege: The node has a firewall table, but this user may not use nft.
     """
     offer = make_offer(load_mail, machines, extensions, features)
     address = to_address(address, "address") if address else None
@@ -175,7 +175,7 @@ def rejoin(
 
 
 def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return node.json of the member that is replaced. From step 2 on, the `decision` has it."""
+    """Return the node.json of the member being replaced. From step 2 on, it is read from `decision`."""
     if decision is None:
         check_finished(directory.path)
         return directory.read_node()
@@ -184,7 +184,7 @@ def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> d
 
 
 def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying: Collection[str]) -> None:
-    """Raise now what would stop step 3, when the member is removed already."""
+    """Raise any error that would block step 3 now, rather than after the member has been removed."""
     if old.get("firewall"):
         Nft().ruleset()
     for entry in _member_data(directory.path, staying):
@@ -203,7 +203,7 @@ def _join(
     invitation: Token | None,
     ask: Callable[..., object],
 ) -> None:
-    """Step 1. An attempt that no member has acted upon leaves nothing behind."""
+    """Join into the staging folder (step 1). An attempt that no member acted on leaves nothing behind."""
     keystore = Keystore(directory, old["cluster_id"], old["node_id"])
     stage = _stage(directory, old)
     begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if exists(stage / "token") else None
@@ -229,7 +229,7 @@ def _join(
             errors.append(error)
     new = DataDirectory.look(stage / "new")
     new.update_node(**{REJOINED: True})
-    # An interrupted `join` leaves these.
+    # Clean up what an interrupted `join` leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])
     (stage / "new" / "join.json").unlink(missing_ok=True)
 
@@ -241,7 +241,7 @@ def _save_records(
     tables: Sequence[str],
     progress: Callable[[str], None],
 ) -> None:
-    """Save the former cluster's records of this host's files. Data that cannot be read does not prevent a rejoin."""
+    """Save the former cluster's records of this host's files. Unreadable data does not prevent a rejoin."""
     try:
         with StoppedNode(directory, machines, [old["founder"]]) as state:
             for table in tables:
@@ -253,7 +253,7 @@ def _save_records(
 
 
 def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
-    """Give `failure` the step as its remedy, unless the members know more than the data of this node shows."""
+    """Set `step` as the remedy of `failure`, unless the members know more than this node's data shows."""
     is_superseded = step.code == MemberStanding.RECOVERED.code
     if is_superseded or (failure.code in _LACKING_MEMBERS and step.host != name):
         failure.remedy = step.to_remedy()
@@ -262,7 +262,7 @@ def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
 
 
 def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: Mapping[str, Any]) -> None:
-    """Give `failure` the step of `status` as its remedy, if the directory has damage that needs more than a rejoin."""
+    """Set the advice from `status` as the remedy of `failure`, if the directory's damage needs more than a rejoin."""
     with suppress(RaftclusterError):
         examination = examine(directory)
         step = step_instead_of_start(directory, old, examination) if examination.faults else None
@@ -272,9 +272,9 @@ def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: 
 
 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:
-    """Return the most telling of the members' answers.
+    """Return the most informative of the members' errors.
 
-    One member may be cut off or run an older version, while another one speaks for the cluster.
+    One member may be cut off or run an older version, while another can speak for the cluster.
     """
     refusals = [each for each in errors if isinstance(each, Rejected)]
     if not refusals:
@@ -297,14 +297,14 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
 
 
 def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
-    """Step 3."""
+    """Set the old data aside and move the new data into its place (step 3)."""
     root = directory.path
     decision = read_object(root / REJOIN) or {}
     old = _old_node(directory, decision)
     stage = _stage(directory, old)
     aside = root / FORMER / old["node_id"]
     if not decision.get("aside"):
-        if old.get("firewall"):  # The table is named after the id, and would go on dropping packets of later members.
+        if old.get("firewall"):  # The table is named after the old id, and would keep dropping later members' packets.
             Nft().remove_table(old["node_id"], old["listen"][1], old["before"])
         directory.write(f"{aside.relative_to(root)}/VERSION", f"{VERSION}\n".encode())
         for folder in (stage, aside.parent):
@@ -329,7 +329,7 @@ def _stage(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
 
 
 def _member_data(folder: Path, staying: Collection[str]) -> list[Path]:
-    """Return what belongs to the member in `folder`. `staying` are the folders of the node's extensions."""
+    """Return the entries in `folder` that belong to the member. `staying` lists the extensions' folders."""
     names = {each.name for each in folder.iterdir()}.difference(_STAYING, staying)
     return sorted(folder / name for name in names if not name.startswith(EVENTS))
 
@@ -343,9 +343,9 @@ def _move(entries: Sequence[Path], folder: Path) -> None:
 
 
 def _give_to_owner(folder: Path, root: Path) -> None:
-    """Give what root has written to the user that runs the node.
+    """If running as root, give everything in `folder` to the user that owns the data directory `root`.
 
-    Links are not followed, since that user can make them.
+    Symlinks are not followed, since that user can create them.
     """
     owner = root.stat()
     if os.geteuid() == 0 and owner.st_uid != 0:

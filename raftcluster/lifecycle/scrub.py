@@ -1,6 +1,6 @@
-"""Verifies a data directory while no node uses it.
+"""Offline verification of a data directory that no node is using.
 
-Programs never pass the parameter `load_mail`, because `raftcluster.assembly.operations` hands it in.
+Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
 from __future__ import annotations
@@ -48,23 +48,23 @@ def scrub(
     """Verify all data of a stopped node, without changing anything.
 
     This checks the log's checksums and the chain of configuration changes, and has each state machine inspect its rows.
-    Any thread may call it. It takes about a second for a million rows.
+    It may be called from any thread, and takes about a second per million rows.
 
-    `path` may be a copy from which the private keys were left out. A warning then says that no node can start from it.
+    `path` may be a copy without the private keys. In that case, a warning says that no node can start from it.
 
     Args:
         path: The data directory.
-        machines, extensions: What the program passes to `Node.open`. If both are empty, the report lists the program's
-            own state machines as `uninspected`.
+        machines, extensions: The values that the application passes to `Node.open`. If both are empty, the report lists
+            the application's own state machines as `uninspected`.
 
     Returns:
-        A report of the damage that was found, with a digest of each table. The digests are equal on all nodes that are
-        at the same `index`.
+        A report of any damage found, with a digest of each table. The digests are equal on all nodes that are at the
+        same `index`.
 
     Raises:
-        StorageRefusal: `path` is not a data directory, or a node uses it.
-        StorageFailed: Another file is missing or damaged, so that `Node.open` raises the same error.
-        DataVersion: The data needs other state machines, or a later version of the library.
+        StorageRefusal: `path` is not a data directory, or is in use by a node.
+        StorageFailed: Some other file is missing or damaged, so that `Node.open` would raise the same error.
+        DataVersion: The data needs different state machines, or a later version of the library.
     """
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory.open(path))
@@ -90,7 +90,7 @@ def scrub(
         uninspected = []
         if not any(each.where == "cluster.facts" and each.key in (None, b"enabled") for each in answer.troubles):
             uninspected = _check_program(directory, store, everything, is_embedder=bool(machines or extensions))
-        proof = None if answer.troubles else _prove(_ConfigTables(store))  # The report has unreadable rows already.
+        proof = None if answer.troubles else _prove(_ConfigTables(store))  # Unreadable rows are already in the report.
         if proof is not None and proof.bad is not None:
             trouble = Trouble(f"{NAME}.{CHANGES}", NUMBER.pack(proof.bad), f"revision {proof.bad}: {proof.reason}")
             answer.troubles.append(trouble)
@@ -118,7 +118,7 @@ def verify_config(path: str | os.PathLike[str]) -> Proof:
         with closing(LmdbTableStore(directory.tables)) as store:
             proof = _prove(_ConfigTables(store))
             if proof.bad is None and (tail := _committed_tail(examination, node)):
-                # The configuration depends on no state machine of the program or of its extensions.
+                # The configuration does not depend on any state machine of the application or its extensions.
                 applier = replay(MachineSet((), ()), store, examination.anchor, tail, migrate=False)
                 proof = _prove(applier.tables(NAME))
             return proof
@@ -134,12 +134,12 @@ def _lacks_only_keys(directory: DataDirectory, examination: DirectoryReport) -> 
 
 
 def _committed_tail(examination: DirectoryReport, node: Mapping[str, Any]) -> list[Entry]:
-    """Return the committed entries that the tables lack, as they do after a crash. `node` is node.json."""
+    """Return the committed entries not yet in the tables, as after a crash. `node` is the content of node.json."""
     anchor = examination.anchor
     found = recovery.recover(examination.log.image, anchor)
     tail = [entry for entry in found.entries if entry[INDEX] > (anchor.index if anchor else 1)]
     voters = anchor.voters if anchor else (node["founder"],)
-    # The stored commit index trails, but all that the only voter has stored is committed.
+    # The stored commit index lags, but everything that a sole voter has stored is committed.
     if voters == (node["node_id"],) and all(voter_set.decode(entry[COMMAND]) is None for entry in tail):
         return tail
     return [entry for entry in tail if entry[INDEX] <= found.commit]
@@ -148,10 +148,10 @@ def _committed_tail(examination: DirectoryReport, node: Mapping[str, Any]) -> li
 def _check_program(
     directory: DataDirectory, store: LmdbTableStore, machines: MachineSet, *, is_embedder: bool
 ) -> list[str]:
-    """Return the names of the state machines that the data has and this program lacks.
+    """Return the names of the state machines that the data has but this application lacks.
 
     Raises:
-        DataVersion: This program could take intact rows for damaged.
+        DataVersion: This application could mistake intact rows for damaged ones.
     """
     enabled = checkpoint_features(store)
     if missing := machines.missing_features(enabled, None):
@@ -173,7 +173,7 @@ def _prove(tables: ReadTables) -> Proof:
 
 
 class _ConfigTables:
-    """The configuration's tables on the disk, as `ReadTables`."""
+    """A `ReadTables` view of the configuration's tables on disk."""
 
     def __init__(self, store: LmdbTableStore) -> None:
         self._store = store

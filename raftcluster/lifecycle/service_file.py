@@ -1,4 +1,4 @@
-"""Reads the service's file of variables for a command in a shell, which does not have these variables."""
+"""Reads the service's environment file on behalf of a command run from a shell, which lacks those variables."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _ASSIGNMENT: Final = re.compile(
     """,
     re.MULTILINE | re.VERBOSE,
 )
-"""This matches a line as systemd reads it, or as the shell does on a host without systemd."""
+"""Matches a variable assignment as systemd parses it, or as the shell does on a host without systemd."""
 
 
 def service_setting(directory: Path, name: str) -> str:
-    """Return the value that the service's file gives an option of `serve`, such as "app".
+    """Return the value that the service's environment file sets for an option of `serve`, such as "app".
 
-    The result is "" if the file gives none or cannot be read, and if the service has another data directory.
+    Returns "" if the file sets none or cannot be read, or if the service uses a different data directory.
     """
     if not is_installed_for(directory):
         return ""

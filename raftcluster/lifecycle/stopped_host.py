@@ -1,7 +1,8 @@
-"""Finds the next step for a host on which no node answers.
+"""Diagnosis and operator advice for a host on which no node answers.
 
-The node may hang, be about to start, be unable to start, or only be stopped. This module tells these apart by the data
-directory, by the disk, by systemd and by the other members. It changes nothing, and never takes the directory's lock.
+The node may be hung, about to start, unable to start, or simply stopped. This module tells these cases apart by
+checking the data directory, the disk, systemd and the other members. It changes nothing, and never takes the
+directory's lock.
 """
 
 from __future__ import annotations
@@ -35,20 +36,20 @@ from raftcluster.storage.directory import DataDirectory, check_version
 from raftcluster.transport import sockets
 
 SYSTEMD_TIMEOUT: Final = 1.0
-"""systemd gets this many seconds for an answer about the unit."""
+"""Timeout in seconds for querying systemd about the unit."""
 _GOOD_RESULTS: Final = ("", "success", "exec-condition")
-"""A unit with one of these results has not failed. The last one means that there was no node to start."""
+"""Results of a systemd unit that has not failed. The last one means that there was no node to start."""
 _DISPENSABLE: Final = {
     Part.MACHINES: "the record of the versions of the state machines that {0} has run",
     Part.LOCAL: "the settings below local/ that only {0} has",
 }
-"""A node starts without these parts. Each is mapped to what is lost with it; {0} is the node's name."""
+"""Parts that a node can start without, each mapped to what is lost with it. {0} is the node's name."""
 
 
 def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
-    """Return the next step after a request for the status of the node in `path` has raised `error`.
+    """Return the operator's next step after a status request to the node in `path` raised `error`.
 
-    The node `is_silent` if the request has run out of time. This function may dial the other members.
+    `is_silent` means that the request timed out. This function may dial the other members.
     """
     launcher = Launcher.find(path, platform.node())
     if isinstance(error, MissingPrivilege):
@@ -75,9 +76,9 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
 def step_instead_of_start(
     directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport | None
 ) -> Step | None:
-    """Return the next step if this node is known to be unfit as a member, and otherwise None.
+    """Return the operator's next step if this node is known to be unfit as a member, or else None.
 
-    `node` is node.json. `examination` is None if the directory could not be examined.
+    `node` is the content of node.json. `examination` is None if the directory could not be examined.
     """
     if exists(directory.path / REMOVED):
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
@@ -92,7 +93,7 @@ def step_instead_of_start(
 def refuse_damaged(
     directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport, *, has_app: bool = False
 ) -> None:
-    """Raise the gravest fault, if there is one, with the remedy that `status` gives. This may dial the members."""
+    """Raise the directory's most serious fault, if any, with the remedy that `status` gives. May dial the members."""
     if fault := next(iter(examination.faults.values()), None):
         fault.remedy = _after_damage(directory, node, examination, has_app=has_app).to_remedy()
         raise fault
@@ -101,7 +102,7 @@ def refuse_damaged(
 def _after_damage(
     directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport, *, has_app: bool = False
 ) -> Step:
-    """Return the step for the gravest fault of the directory."""
+    """Return the step that addresses the directory's most serious fault."""
     launcher = stored_launcher(directory.path, node, has_app=has_app)
     me = launcher.me
     faults = examination.faults
@@ -123,7 +124,7 @@ def _after_damage(
     step = stored_step(
         directory, node, standing, ask=True, has_app=has_app, evidence=evidence, is_unreadable=is_unreadable
     )
-    if step.code == "data-lost" and not is_unreadable:  # What is left here may be later than the last backup.
+    if step.code == "data-lost" and not is_unreadable:  # What is left here may be newer than the last backup.
         unread = Loss([me], "the changes that can no longer be read; recover shows first what is left")
         keep_rest = Alternative(recover, (), unread if examination.data_fault else None)
         step = replace(step, alternatives=[keep_rest, *step.alternatives])
@@ -133,7 +134,7 @@ def _after_damage(
 
 
 def _set_aside(directory: DataDirectory, part: Part, launcher: Launcher) -> Alternative:
-    """Return the alternative by which the node starts without a part that it can do without."""
+    """Return the alternative that moves a dispensable `part` away and starts the node without it."""
     me = launcher.me
     move = HostCommand(me, "repair", f"move {directory.path / part} away")
     loss = Loss([me], _DISPENSABLE[part].format(me)) if part in _DISPENSABLE else None
@@ -145,7 +146,7 @@ def _put_back(damage: RaftclusterError, me: str) -> Alternative:
 
 
 def _examine_if_unused(directory: DataDirectory) -> DirectoryReport | None:
-    """Return None if a process uses the directory, so that its files may change, or if this user may not read them."""
+    """Examine the directory. Return None if it is in use, so its files may change, or this user may not read it."""
     if lock_holder(directory.path):
         return None
     try:
@@ -164,17 +165,17 @@ def _hanging(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
     with suppress(RaftclusterError):  # The host may have no node yet, or this user may not read its name.
         launcher = stored_launcher(path, DataDirectory.look(path).read_node())
     cause = f"the node of {launcher.me} hangs, or its host is overloaded"
-    if not isinstance(error, NotRunning):  # The process has answered, and may know what holds its node up.
+    if not isinstance(error, NotRunning):  # The process answered, and may know what is blocking its node.
         cause += f": {error.message}"
     restart = launcher.restart(launcher.me)
-    if not launcher.has_service:  # systemd kills a process that does not end.
+    if not launcher.has_service:  # systemd would kill a process that does not exit.
         holder = lock_holder(path) or "PID"
         restart = restart._replace(text=f"{restart.text}; if its process does not end, run kill -KILL {holder}")
     return simple_step("hangs", cause, restart)
 
 
 def _with_node(directory: DataDirectory, node: Mapping[str, Any]) -> Step:
-    """Return the step for a host whose data directory has a node. What must be repaired first is looked for first."""
+    """Return the step for a host whose data directory has a node. Faults are checked in order of repair priority."""
     path = directory.path
     launcher = stored_launcher(path, node)
     me = launcher.me
@@ -203,7 +204,7 @@ def _repair_and_start(code: str, reason: str, repair: str, launcher: Launcher) -
 
 
 def _after_failure(directory: DataDirectory, node: Mapping[str, Any], failure: LastFailure, launcher: Launcher) -> Step:
-    """Return the step for a node whose last start, or last run, has ended with an error."""
+    """Return the step for a node whose last start or last run ended with an error."""
     me = launcher.me
     step = _repair_and_start("start-failed", failure.message, failure.remedy or "correct that", launcher)
     if failure.corrupt_folder in (directory.tables.name, directory.log.name):
@@ -213,7 +214,7 @@ def _after_failure(directory: DataDirectory, node: Mapping[str, Any], failure: L
         step = replace(step, alternatives=[_set_aside(directory, Part.LOCAL, launcher)])
     else:
         return step
-    # The note stays until a start succeeds, even if the operator has put intact files back.
+    # The failure stays on record until a start succeeds, even if the operator has restored intact files.
     start = Alternative([launcher.start(me)], [Condition("repaired", me)])
     return replace(step, alternatives=[*step.alternatives, start])
 
@@ -246,7 +247,7 @@ def _failed_service(launcher: Launcher) -> Step | None:
 
 
 def _output_of(*command: str) -> str:
-    """Return what a command of systemd prints, or "" if it cannot tell."""
+    """Return the output of a systemd command, or "" if it cannot be run or times out."""
     try:
         done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=SYSTEMD_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired):
@@ -290,24 +291,24 @@ def _without_identity(damage: RaftclusterError, me: str) -> Step:
 
 
 def _go_on_without_data(me: str) -> list[Alternative]:
-    """Return the alternatives of a former member that knows nothing of its cluster any more."""
+    """Return the alternatives for a former member that no longer knows anything about its cluster."""
     text = "follow raftcluster status there, which counts this host as lost for good and says what that loses"
     as_gone = Alternative([HostCommand("a running member", "look", text)], [Condition("gone", me)])
     return [as_gone, restore_backup(me, Condition("no-member"))]
 
 
 def _setting(path: Path, name: str) -> str:
-    """Return an option of `serve` from this shell's variables, or else from the service's file."""
+    """Return an option of `serve` from this process's environment, or else from the service's environment file."""
     return os.environ.get(f"RAFTCLUSTER_{name.upper()}") or service_setting(path, name)
 
 
 def _waiting(error: RaftclusterError, me: str) -> Step:
-    """Return the step for a host that waits for the others on its roster. `error` says what for."""
+    """Return the step for a host that is waiting for the others on its roster. `error` says why it is waiting."""
     same_roster = HostCommand(me, "roster", "give all hosts the same list and the same secret, and restart them")
     alternatives = [
         Alternative([HostCommand(me, "wait", "do what the cause asks for, or wait")]),
         Alternative([same_roster], [Condition("rosters-differ")]),
-        # A host that was installed again does not know that it was a member.
+        # A reinstalled host does not know that it was a member.
         restore_backup(me, Condition("no-member")),
     ]
     return Step("waiting", error.message, me, alternatives)

@@ -1,6 +1,7 @@
-"""Follows the teardown of a node from another process of its host, until nothing of the node is left.
+"""Follows a node's teardown from another process on the same host, until nothing of the node is left.
 
-The teardown may delete the program itself. So import this module beforehand, and import nothing in its functions.
+The teardown may delete the installed software itself. So import this module beforehand, and do not import anything
+inside its functions.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ from raftcluster.membership.cleanup import MARKER
 from raftcluster.storage.directory import DESTROYED
 
 POLL_SECONDS: Final = 0.2
-"""The node and its directory are looked at this often."""
+"""Interval for polling the node and its directory."""
 TEARDOWN_SECONDS: Final = 90.0
-"""A teardown takes some seconds, and ten if a member is down."""
+"""Timeout for the teardown, which takes a few seconds, or ten if a member is down."""
 SOFTWARE_SECONDS: Final = 20.0
-"""Removing the program takes a second."""
+"""Timeout for removing the installed software, which takes about a second."""
 
 Report = Mapping[str, Any]
-"""This is what `Node.teardown.progress` returns."""
+"""The result of `Node.teardown.progress`."""
 
 
 def follow(
@@ -34,10 +35,10 @@ def follow(
 ) -> Report:
     """Wait until the node has removed its control socket, and return its last report, which may be empty.
 
-    Each report that differs from the one before goes to `on_change`.
+    `on_change` is called with each report that differs from the previous one.
 
     Raises:
-        Unavailable: The node has not stopped in time. The teardown goes on.
+        Unavailable: The node did not stop in time. The teardown continues.
     """
     last: Report = {}
     end = time.monotonic() + TEARDOWN_SECONDS
@@ -58,10 +59,10 @@ def follow(
 
 
 def wait_until_removed(directory: Path) -> bool:
-    """Wait until nothing of the node is left. Return False if its data is gone, but its program was not removed.
+    """Wait until nothing of the node is left. Return False if its data is gone but its software was not removed.
 
     Raises:
-        Rejected: The removal of the data has begun, and has not ended in time.
+        Rejected: The removal of the data started, but did not finish in time.
     """
     marker = directory / MARKER
     software_end = time.monotonic() + SOFTWARE_SECONDS
@@ -80,7 +81,7 @@ def wait_until_removed(directory: Path) -> bool:
 
 
 def _is_wiped(directory: Path) -> bool:
-    """Return True if at most the marker and the archive are left. The removal of the program waits for that."""
+    """Return True if at most the marker and the archive are left, which is when the software can be removed."""
     try:
         return own_names(directory) <= {MARKER, DESTROYED}
     except FileNotFoundError:

@@ -1,7 +1,8 @@
 """`TombstoneSearch` finds out whether the cluster was destroyed while this node was away.
 
-While there is no leader, it asks the hosts of the node's peers for the cluster's tombstone, which is signed and so
-proves itself. A node of another cluster or another product on such a host answers as well (see `archive.find`).
+While there is no leader, it asks the hosts of the node's peers for the cluster's tombstone, which is signed and can
+therefore come from an untrusted source. A node of another cluster or another product on such a host answers as well
+(see `membership.tombstone.find_tombstone`).
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from raftcluster.transport.ports import Address, Peer
 log = logging.getLogger("raftcluster.cluster")
 
 INTERVAL_SECONDS: Final = 5.0
-"""The pause between two rounds. A working cluster elects a leader in less."""
+"""Pause between two rounds. A working cluster elects a leader in less time."""
 
 
 def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
-    """Return the cluster's tombstone that the host at `address` has, not verified, or None if it has none.
+    """Fetch the cluster's tombstone from the host at `address`, unverified. Return None if the host has none.
 
-    Raises `Unavailable`, `LinkRefused`, `FrameError`.
+    Raises `Unavailable`, `LinkRefused` or `FrameError`.
     """
     with closing(dial_any_cluster(address, origin)) as stream:
         stream.receive()
@@ -36,7 +37,7 @@ def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
 
 
 class TombstoneSearch(Background):
-    """Asks the node's peers for the cluster's tombstone, on a thread of its own. Any thread may use it."""
+    """Asks the node's peers for the cluster's tombstone, on a background thread. May be used from any thread."""
 
     def __init__(
         self,
@@ -52,13 +53,13 @@ class TombstoneSearch(Background):
         """Prepare the search.
 
         Args:
-            own: It returns the tombstone in this host's archive, which a crash may have left unused.
-            origin: The host at which this node listens.
-            on_found: It is called as `on_found(tombstone, source)`, and verifies the tombstone and acts on it. For an
-                invalid one it raises `RaftclusterError`, and the search goes on.
-            is_leaderless: It says whether there is no leader, and may raise `RaftclusterError` if the node has stopped.
+            own: Returns the tombstone in this host's archive, which a crash may have left unprocessed.
+            origin: The host address on which this node listens.
+            on_found: Called as `on_found(tombstone, source)` to verify the tombstone and act on it. If the tombstone is
+                invalid, it raises `RaftclusterError`, and the search continues.
+            is_leaderless: Returns whether there is no leader. May raise `RaftclusterError` if the node has stopped.
         """
-        # `close` need not wait long, because a connection attempt ends by itself.
+        # `close` need not wait long, because a connection attempt times out on its own.
         super().__init__("seek", close_seconds=interval_s, first_pause=interval_s, postpone_seconds=interval_s)
         self._was_leaderless = False
         self._cluster_id = cluster_id

@@ -1,6 +1,6 @@
-"""Backups, and new clusters from a backup or from the survivor of a lost quorum.
+"""Backups, and creation of a new cluster from a backup or from the survivor of a lost quorum.
 
-`file` has the format of a backup, `online` takes one from a running node, `recorded_files` adds the extensions' files
-to it, and `schedule` repeats that. `restore` and `recovery` each make a new cluster of one node, with the help of
-`offline`. Programs use `raftcluster.backup`.
+`file` defines the backup format, `online` takes a backup from a running node, `recorded_files` adds the extensions'
+files to it, and `schedule` takes backups periodically. `restore` and `recovery` each create a new single-node cluster,
+using `offline`. Applications use `raftcluster.backup`.
 """

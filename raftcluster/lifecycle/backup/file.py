@@ -49,14 +49,14 @@ from raftcluster.storage.directory import open_file, sync_directory
 from raftcluster.storage.ports import Chunk, InvalidSnapshot, Snapshot, validated
 
 _SYNC_BYTES: Final = 8 * limits.MIB
-"""A file is synced after this many bytes. One sync of gigabytes at its end would hold up a node on the same disk."""
+"""Bytes written between syncs. A single sync of gigabytes at the end would stall a node on the same disk."""
 FORMAT: Final = 1
 FORMAT_WITH_FILES: Final = 2
-"""Only a backup with files has this format, so that releases which do not know it can read all others."""
+"""Used only for backups that contain files, so that older releases can still read all other backups."""
 _FIRST_LINE: Final = b"raftcluster backup %d\n"
 MAGIC: Final = _FIRST_LINE % FORMAT
 PIECE_BYTES: Final = 128 * limits.KIB
-"""Files are read in pieces of this size, and smaller blocks are gathered up to it."""
+"""Size of the pieces in which files are read, and up to which smaller blocks are buffered."""
 LENGTH_BYTES: Final = 4
 SUM_BYTES: Final = 32
 NO_FEATURES: Final = pack([])
@@ -66,7 +66,7 @@ _ANY_FORMAT: Final = re.compile(rb"raftcluster backup ([0-9]+)\n")
 
 @dataclass(frozen=True, slots=True)
 class BackupHeader:
-    """The first block."""
+    """The first block of a backup file."""
 
     cluster_id: str
     cluster: str
@@ -76,19 +76,19 @@ class BackupHeader:
     node: str
     """The name of the node that wrote the backup."""
     schema: dict[str, int]
-    """Maps the name of each state machine to the version of its tables."""
+    """The schema version of each state machine's tables, by state machine name."""
     index: int
-    """The log index of the state."""
+    """The log index at which the state was captured."""
     anchor: bytes
     written_at: int
-    """By the node's clock, in seconds since the epoch."""
+    """When the backup was written, by the node's clock and in seconds since the epoch."""
 
     def pack(self) -> bytes:
         return pack({each.name: getattr(self, each.name) for each in fields(self)})
 
     @classmethod
     def unpack(cls, payload: bytes, name: str) -> Self:
-        """Raises `BackupDamaged`, naming the file."""
+        """Parse a header. Raises `BackupDamaged`, with `name` as the file's name, if it is malformed."""
         try:
             found = unpack(payload)
             values = [found[each.name] for each in fields(cls)]
@@ -102,21 +102,21 @@ class BackupHeader:
 
 @dataclass(frozen=True, slots=True)
 class FileCounts:
-    """What a backup has of one kind of files, such as the held messages."""
+    """Statistics for one kind of file in a backup, such as held messages."""
 
     saved: int = 0
-    """The number of files in the backup. Each has the checksum that its record names."""
+    """The number of files in the backup. Each matches the checksum in its record."""
     bytes: int = 0
-    """Their size together."""
+    """The total size of the saved files."""
     removed: int = 0
-    """The number of files that were left out because their records ended while the backup was written."""
+    """The number of files left out because their records were removed while the backup was being written."""
     missing: int = 0
-    """The number of files of which the node could get no intact copy."""
+    """The number of files for which the node could not get an intact copy."""
     missing_names: list[str] = field(default_factory=list)
-    """The names of the first 1,000 of those."""
+    """The names of the first 1,000 missing files."""
 
     def describe_missing(self, kind: str) -> str:
-        """Return the words that say how many files of this `kind` are missing, and name the first ones."""
+        """Return a phrase that says how many files of this `kind` are missing, and names the first few."""
         return f"it lacks {self.missing} of the {kind}, such as {', '.join(self.missing_names[:5])}"
 
 
@@ -130,7 +130,7 @@ class StoredFile(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """What a backup file holds, as `backup.verify` reports it."""
+    """The contents of a backup file, as reported by `backup.verify`."""
 
     path: str
     """The path of the file."""
@@ -139,13 +139,13 @@ class Summary:
     cluster_id: str
     """The id of that cluster."""
     product: str
-    """The program that ran the cluster. Only a product of the same name can restore the backup."""
+    """The application that ran the cluster. Only a product with the same name can restore the backup."""
     realm: str
     """The cluster's trust realm."""
     node: str
     """The name of the node that wrote the backup."""
     index: int
-    """The backup holds the state at this log index."""
+    """The log index at which the state was captured."""
     term: int
     """The Raft term of the entry at `index`."""
     cluster_time_ms: int
@@ -153,26 +153,26 @@ class Summary:
     written_at: int
     """When the backup was written, by the node's clock and in seconds since the epoch."""
     members: list[str]
-    """The names of the members. The list is empty if another version has stored them in another format."""
+    """The names of the members. Empty if another version stored them in a different format."""
     schema: dict[str, int]
     """The version of each state machine's tables, by the name of the state machine."""
     rows: dict[str, int]
     """The number of rows in each table, by the name of the table."""
     bytes: int
-    """The size of the file."""
+    """The size of the file in bytes."""
     sha256: str
     """The checksum of the last block, in hexadecimal. It covers the whole file, but is not what `sha256sum` prints."""
     features: list[str] = field(default_factory=list)
-    """The features that the cluster had enabled. A program without one of them cannot use the state."""
+    """The features that the cluster had enabled. An application that lacks any of them cannot use the state."""
     files: dict[str, FileCounts] = field(default_factory=dict)
-    """What it has of each kind of files, such as `"held messages"`. This is empty unless it was made `with_mail`."""
+    """Counts for each kind of file, such as `"held messages"`. Empty unless the backup was made `with_mail`."""
 
 
 def verify(path: str | os.PathLike[str]) -> Summary:
     """Read the whole backup file at `path`, verify its checksums, and return a summary of it.
 
     Raises:
-        BackupDamaged: The file was changed or cut off, or is no backup.
+        BackupDamaged: The file was modified or truncated, or is not a backup.
         BackupForeign: The file has a newer format than this version can read.
         Refusal: The file cannot be read.
     """
@@ -183,7 +183,7 @@ def summarize(
     path: str | os.PathLike[str],
     progress: Callable[[str], None] = lambda text: None,
 ) -> Summary:
-    """Do as `verify` does. `progress` is called for each part of the backup, and may raise to end the reading."""
+    """Like `verify`, but call `progress` for each part of the backup. `progress` may raise to abort the read."""
     with BackupReader(path) as reader:
         header = reader.header
         members = list[str]()
@@ -222,9 +222,9 @@ def summarize(
 
 
 def pieces(header: BackupHeader, snapshot: Snapshot) -> Iterator[bytes]:
-    """Yield the bytes of the file, in pieces of at most `SNAPSHOT_CHUNK_BYTES`.
+    """Yield the bytes of a backup file, in pieces of at most `SNAPSHOT_CHUNK_BYTES`.
 
-    This consumes and closes the snapshot. Any thread may call it.
+    Consumes and closes the snapshot. May be called from any thread.
     """
     with closing(snapshot.chunks) as chunks:
         yield from chained(FORMAT, row_payloads(header, chunks))
@@ -259,7 +259,7 @@ def chained(format_number: int, payloads: Iterable[bytes]) -> Iterator[bytes]:
 def save_and_verify(
     path: str | os.PathLike[str], content: Iterable[bytes], progress: Callable[[str], None] = lambda text: None
 ) -> Summary:
-    """Write a backup, and read it back even if it is incomplete. Raises as `save` and `verify` do."""
+    """Write a backup, then verify it, even if it is incomplete. Raises the same errors as `save` and `verify`."""
 
     def reported() -> Iterator[bytes]:
         size = 0
@@ -280,18 +280,18 @@ def save(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
     """Write a backup durably to a new file that only its owner can read and write.
 
     An empty file reserves the name first, so that nothing is ever overwritten. The complete content then replaces it.
-    After any error but `BackupIncomplete` no file is left, even if the error comes from `content`.
+    After any error except `BackupIncomplete`, no file is left behind, even if the error comes from `content`.
 
     Args:
         path: The file to create.
         content: The bytes of the backup, in pieces.
 
     Raises:
-        Refusal: `path` exists already, or cannot be created.
-        StorageFull: The file system has no room beyond the reserve that is left to the node.
-        StorageFailed: The disk has failed.
-        MissingPrivilege: This user may not write there.
-        BackupIncomplete: `content` has raised this after its last piece. The file is written and can be restored.
+        Refusal: `path` already exists, or cannot be created.
+        StorageFull: The file system has no free space beyond the reserve kept for the node.
+        StorageFailed: The disk failed.
+        MissingPrivilege: This user may not write to that location.
+        BackupIncomplete: `content` raised this after its last piece. The file is written and can be restored.
     """
     incomplete: list[BackupIncomplete] = []
 
@@ -314,7 +314,7 @@ def _write(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
     except OSError as error:
         raise _refusal(target, error) from error
     try:
-        part.unlink(missing_ok=True)  # an attempt that was killed has left it
+        part.unlink(missing_ok=True)  # left over from an attempt that was killed
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             synced = 0
@@ -339,9 +339,9 @@ def _write(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
 
 
 class BackupReader(Closing):
-    """Reads a backup file once, from beginning to end. Use as a context manager. Only one thread at a time may use it.
+    """A single-pass reader for a backup file. Use it as a context manager, from one thread at a time.
 
-    Nothing of a block is returned before its sum is verified. Raises as `verify`.
+    No data from a block is returned until the block's checksum is verified. Raises the same errors as `verify`.
     """
 
     header: BackupHeader
@@ -349,11 +349,11 @@ class BackupReader(Closing):
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._name = os.fspath(path)
         self.rows: dict[str, int] = {}
-        """Maps each table to the number of its rows that were read."""
+        """The number of rows read so far, by table."""
         self.file_counts: dict[str, FileCounts] = {}
-        """The counts of each kind of files, once `files` has ended."""
+        """The counts for each kind of file, available once `files` is exhausted."""
         self.sum = b""
-        """The sum of the last block that was read."""
+        """The checksum of the last block read."""
         try:
             self._file = open_file(path)
             self.bytes = os.fstat(self._file.fileno()).st_size
@@ -370,13 +370,13 @@ class BackupReader(Closing):
 
     @property
     def share_read(self) -> float:
-        """The share of the file that has been read, from 0 to 1."""
+        """The fraction of the file that has been read, from 0 to 1."""
         return self._file.tell() / self.bytes
 
     def chunks(self) -> Iterator[Chunk]:
-        """Yield the rows: tables one after the other, each in the order of its keys.
+        """Yield the rows table by table, each table in key order.
 
-        The trailer is compared at the end.
+        At the end, the row counts are checked against the trailer.
         """
         try:
             for table, rows in validated(self._chunks()):
@@ -390,7 +390,7 @@ class BackupReader(Closing):
             raise _damaged(self._name, "its trailer counts other rows")
 
     def files(self) -> Iterator[StoredFile]:
-        """Yield the files, which follow the `chunks`. The pieces of one can be read until the next one is taken."""
+        """Yield the files, which come after the `chunks`. A file's pieces are readable until the next file is taken."""
         if not self._has_files:
             return
         saved: dict[str, int] = {}
@@ -399,7 +399,7 @@ class BackupReader(Closing):
                 case {"kind": str(kind), "name": str(name), "sha256": bytes(digest), "size": int(size)}:
                     content = self._content(name, digest, size)
                     yield StoredFile(kind, name, content)
-                    for _ in content:  # What the caller has not read is verified all the same.
+                    for _ in content:  # Verify whatever the caller did not read.
                         pass
                     saved[kind] = saved.get(kind, 0) + 1
                 case {"files": dict(counts)}:
@@ -487,7 +487,7 @@ def _damaged(name: str, reason: str) -> BackupDamaged:
 
 
 def _refusal(path: Path, error: OSError) -> RaftclusterError:
-    """Return the project's error for an operating system's error at the file `path`."""
+    """Convert an `OSError` on the file `path` into the matching `RaftclusterError`."""
     text = f"{path}: {error.strerror}"
     if error.errno == errno.EEXIST:
         return Refusal(f"{path} exists already", subject=str(path), remedy="name another file, or remove it")

@@ -1,9 +1,9 @@
-"""Reads the log and tables of a stopped node, and converts them into the first state of a new cluster.
+"""Reads the log and tables of a stopped node, and converts them into the initial state of a new cluster.
 
-Every entry of the log is applied, even one that this node does not know to be committed, because a majority that is
-gone may have acknowledged it. Then the tables of members, tokens and certificates are emptied, except for the audit
-trail, and filled by the new cluster's genesis. All of this is one durable unit of the tables, at an index and in a term
-of its own, with this node as the only voter. The log is then reset to continue from there.
+Every log entry is applied, even one that this node does not know to be committed, because a majority that is now gone
+may have acknowledged it. The tables of members, tokens and certificates, except for the audit trail, are then emptied
+and refilled by the new cluster's genesis. All of this is written to the tables as one durable unit, at a new index and
+in a new term, with this node as the only voter. The log is then reset to continue from there.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ from raftcluster.storage.tables import LmdbTableStore
 REJOIN: Final = "rejoin.json"
 RESTORE: Final = "restore.json"
 RECOVER: Final = "recover.json"
-"""These files exist while the data directory is changed by the command of that name."""
+"""Marker files, each present while the command of the same name is modifying the data directory."""
 
 
 class StoppedNode(Closing):
-    """The state of the node in `directory`, which the caller has locked.
+    """The state of the stopped node in `directory`, which the caller must have locked.
 
-    Use it as a context manager, and from one thread. Only `found_cluster` and `reset_log` write. A damaged log
-    counts as far as it can be read. A caller that has examined the directory passes its `examination`.
+    Use it as a context manager, and from one thread. Only `found_cluster` and `reset_log` write. A damaged log is used
+    as far as it can be read. A caller that has already examined the directory passes its `examination`.
 
     Raises:
-        StorageFailed: The tables are gone or damaged.
-        DataVersion: The program lacks a state machine with which the directory was used, or a feature that its cluster
-            has enabled (see `missing_features`).
+        StorageFailed: The tables are missing or damaged.
+        DataVersion: The application lacks a state machine with which the directory was used, or a feature that its
+            cluster has enabled (see `missing_features`).
     """
 
     def __init__(
@@ -93,19 +93,19 @@ class StoppedNode(Closing):
         found = recovery.recover(image, self.anchor)
         self.entries = found.entries
         self.term = max([image.term, *(entry[2] for entry in found.entries[-1:])])
-        """The greatest term that this node knows."""
+        """The highest term that this node has seen."""
         self.commit = found.commit
         self.checkpoint = 0 if self.anchor is None else self.anchor.index
-        """The index of the tables on the disk."""
+        """The log index up to which the tables on disk are current."""
         tail = [entry for entry in found.entries if entry[1] > max(self.checkpoint, 1)]
         self.applier = replay(machines, self._store, self.anchor, tail)
+        # Cluster time of the last entry. Not affected by `set_time`.
         self._last_stamp = self.applier.stamp
-        """This is the cluster time of the last entry, even after `set_time`."""
         changes = [change for entry in tail if (change := voter_set.decode(entry[0])) is not None]
         self.voters = voter_set.fold(self.anchor.voters if self.anchor else founders, changes)
 
     def close(self) -> None:
-        """Close the stores. A second call does nothing."""
+        """Close the stores. Idempotent."""
         self._store.close()
 
     @property
@@ -122,7 +122,7 @@ class StoppedNode(Closing):
         return ClusterView.read(self.applier.tables("cluster"), self.applier.stamp)
 
     def rows(self, name: str) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys and values of the table with the name `MACHINE.TABLE`."""
+        """Yield the keys and values of the table `name`, given as `MACHINE.TABLE`."""
         machine, _, table = name.partition(".")
         start = b""
         while rows := self.applier.tables(machine).scan(table, start):
@@ -131,11 +131,11 @@ class StoppedNode(Closing):
             start = last_key + b"\0"
 
     def doubts_clock(self, wall: int) -> bool:
-        """Return True if the cluster of `found_cluster` would hold its time back, instead of following this clock."""
+        """Return True if a cluster created by `found_cluster` would hold its time back rather than jump to `wall`."""
         return wall - self.applier.stamp > believed_ms(1, self._perishables, self.applier.tables)
 
     def set_time(self, now: int, extensions: Iterable[object]) -> None:
-        """Have `found_cluster` begin at the cluster time `now`, which the operator has confirmed."""
+        """Make `found_cluster` start at the cluster time `now`, which the operator has confirmed."""
         if now < self.applier.stamp:
             overlay = self.applier.overlay
             overlay.begin()
@@ -150,10 +150,10 @@ class StoppedNode(Closing):
         self.applier.stamp = now
 
     def found_cluster(self, genesis: Value, origin: Value, node_id: str, revision: int) -> None:
-        """Write the state as that of the cluster that `genesis` creates, with `node_id` as its only voter.
+        """Persist the state as that of the new cluster that `genesis` creates, with `node_id` as its only voter.
 
         The write is one durable unit. `origin` is the command that records the former cluster in the audit trail, and
-        `revision` is the revision of the members' table.
+        `revision` is the revision to give the membership tables.
 
         Raises:
             StorageFull, StorageFailed: The state cannot be written. Nothing has changed.
@@ -189,7 +189,7 @@ class StoppedNode(Closing):
             )
 
     def reset_log(self) -> None:
-        """Make the log begin at the tables' state, in a term without a vote. Can be repeated."""
+        """Reset the log to start at the tables' state, in a term without a vote. Idempotent."""
         assert self.anchor is not None, "the tables hold a state"
         appends: list[Record] = [("append", command, index, term) for command, index, term in self.anchor.entries()]
         term = max(self.term, self.anchor.term)
@@ -200,22 +200,23 @@ class StoppedNode(Closing):
             log.block()
 
     def _set_log_aside(self) -> None:
-        """Move the segments to `former/`. The newest goes first, so that an interruption uncovers no later entries."""
+        """Move the log segments to `former/`, newest first, so that an interruption exposes no later entries."""
         for file in reversed(segment_files(self._directory.log)):
-            self._directory.write(f"{FORMER}/log/{file.name}", read_file(file))  # The log may have a disk of its own.
+            self._directory.write(f"{FORMER}/log/{file.name}", read_file(file))  # The log may be on a separate disk.
             self._directory.remove(f"{Part.LOG}/{file.name}")
 
 
 def replay(
     machines: MachineSet, store: LmdbTableStore, anchor: Anchor | None, tail: Iterable[Entry], *, migrate: bool = True
 ) -> Applier:
-    """Apply the entries that follow the checkpoint at `anchor` in memory, and return the applier with the result.
+    """Apply the entries after the checkpoint at `anchor` in memory, and return the applier that holds the result.
 
-    A caller that reads only the core's tables turns `migrate` off, and then needs none of the program's state machines.
+    A caller that reads only the core's tables can turn `migrate` off, and then needs none of the application's state
+    machines.
     """
     applier = Applier(machines.running(), store, Bounds().ring, anchor.stamp if anchor else 0)
     migrator = Migrator(machines, applier, store) if migrate else None
-    # On the main thread, Ctrl-C would become the result of a command.
+    # Use a worker thread, because on the main thread Ctrl-C would become the result of a command.
     with ThreadPool(1, "raftcluster-replay") as apart:
         for entry in tail:
             apart.submit(applier.apply, entry).result()
@@ -236,7 +237,7 @@ def check_finished(path: Path) -> None:
 
 
 def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None]], None]) -> bool:
-    """Begin a write and wait for its result. Raises `StorageFull`, `StorageFailed`."""
+    """Start a write and wait for its result. Raises `StorageFull` or `StorageFailed`."""
     ended = threading.Event()
     results: list[bool] = []
     troubles: list[tuple[str, str]] = []
@@ -250,7 +251,7 @@ def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None
         ended.set()
 
     store.on_health = on_health
-    if store.health == "failed":  # it reports a failure once only
+    if store.health == "failed":  # The store reports a failure only once.
         raise StorageFailed("the tables had failed", remedy="check the disk")
     write(on_done)
     ended.wait()

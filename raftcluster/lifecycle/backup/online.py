@@ -1,7 +1,8 @@
-"""The backup of a running node, at one log index.
+"""Online backup of a running node, consistent at one log index.
 
-An ordinary checkpoint brings the state to the tables' disk, where it is read in one transaction. So the tick
-thread does not wait. A full disk takes no checkpoint, so the changes since the last one are then read from memory.
+An ordinary checkpoint flushes the state to the tables on disk, which are then read in one transaction, so the tick
+thread does not wait. A full disk cannot accept a checkpoint. In that case the changes since the last one are read from
+memory.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from raftcluster.storage import disk
 from raftcluster.storage.ports import Snapshot, TableStore
 
 SECONDS: Final = 30.0
-"""The time limit of the checkpoint: the disk may be slow, or a snapshot from the leader in transfer."""
+"""Timeout for the checkpoint. The disk may be slow, or a snapshot from the leader may be in transit."""
 PAUSE_SECONDS: Final = 0.01
 _LOCAL_REMEDY: Final = "`backup --local` writes what this node has, and needs no quorum"
 
@@ -42,15 +43,15 @@ def content(
     consistency: Consistency = "linearizable",
     deadline: float = SECONDS,
 ) -> Iterator[bytes]:
-    """Produce the bytes of a backup file. Any thread but the tick thread may call this.
+    """Return an iterator over the bytes of a backup file. May be called from any thread except the tick thread.
 
-    `node` is the content of node.json, and `post` records the event. The backup has everything that was acknowledged
-    before the call. With the consistency "local" it has everything that this node has applied. It also has the `files`
-    of these kinds, whose names wait in the data `directory` meanwhile.
+    `node` is the content of node.json, and `post` records the event. The backup contains everything that was
+    acknowledged before the call or, with the consistency "local", everything that this node has applied. It also
+    contains the kinds of files given in `files`, whose names are spooled in the data `directory`.
 
     Raises:
-        Unavailable: There is no quorum and `consistency` is not "local", or the state is not on the disk within
-            `deadline` seconds.
+        Unavailable: There is no quorum and `consistency` is not "local", or the state is not on disk within `deadline`
+            seconds.
     """
     end = time.monotonic() + deadline
     try:
@@ -89,19 +90,19 @@ def content(
 
 
 def _snapshot(runtime: Runtime, store: TableStore, directory: Path, index: int) -> Snapshot | None:
-    """Return the tables at `index` or later, or None if the caller has to wait for them."""
+    """Return a snapshot of the tables at `index` or later, or None if the caller must wait and retry."""
     if store.health == "full" or not disk.has_space(directory):
         return runtime.call(_applied_state)
     return store.snapshot() if runtime.call(_checkpoint) >= index else None
 
 
 def _applied_state(replica: Replica) -> Snapshot | None:
-    """Return the tables with all that is applied, without a write to the disk."""
+    """Return a snapshot of everything applied so far, without writing to disk."""
     anchor = replica.applied_anchor()
     return None if anchor is None else replica.applier.overlay.image(anchor.index).to_snapshot(anchor.encode())
 
 
 def _checkpoint(replica: Replica) -> int:
-    """Begin a checkpoint unless one is being written. Returns the index of the last complete one."""
+    """Start a checkpoint unless one is in progress, and return the index of the last complete one."""
     replica.checkpoint_now()
     return replica.journal.base_index

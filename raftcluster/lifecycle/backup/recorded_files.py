@@ -1,7 +1,8 @@
-"""Puts the files that extensions keep beside their tables into a backup. `file` has the format.
+"""Adds to a backup the files that extensions keep alongside their tables. `file` describes the format.
 
-The rows of the backup say which files belong to it. A long list waits on the disk until all rows are written, so that
-neither does the memory grow with their number, nor do the tables keep old pages while the files are read.
+The backup's rows determine which files belong to it. A long list of files is spooled to disk until all rows are
+written. That way memory use does not grow with the number of files, and the tables do not retain old pages while the
+files are read.
 """
 
 from __future__ import annotations
@@ -31,20 +32,20 @@ from raftcluster.storage.directory import refusals
 from raftcluster.storage.ports import Chunk, Snapshot
 
 NAMED_FILES: Final = 1_000
-"""A backup names this many of the files of each kind that it lacks. It counts all of them."""
+"""Maximum number of missing files of each kind that a backup lists by name. It counts all of them."""
 LISTING_BYTES: Final = 8 * limits.MIB
-"""A list of names stays in memory up to this size, so that a node with a full disk can be backed up."""
+"""Size up to which the list of file names stays in memory, so that a node with a full disk can be backed up."""
 
 
 def pieces_with_files(
     header: BackupHeader, snapshot: Snapshot, kinds: Sequence[RecordedFiles], directory: Path
 ) -> Iterator[bytes]:
-    """Yield the bytes of a backup with the files of these `kinds`. The list of their names waits in `directory`.
+    """Yield the bytes of a backup that includes the given `kinds` of files. Their names are spooled in `directory`.
 
-    This consumes and closes the snapshot. Any thread but the tick thread may call it.
+    Consumes and closes the snapshot. May be called from any thread except the tick thread.
 
     Raises:
-        BackupIncomplete: A file is missing. This is raised after the last piece.
+        BackupIncomplete: A file is missing. Raised after the last piece.
     """
     counts = {kind.name: FileCounts() for kind in kinds}
 
@@ -74,7 +75,7 @@ def pieces_with_files(
 
 
 def _listed(chunks: Iterator[Chunk], kinds: Sequence[RecordedFiles], listing: IO[str]) -> Iterator[Chunk]:
-    """Pass the chunks on, and write a line to `listing` for each file that their rows record."""
+    """Yield the chunks unchanged, writing a line to `listing` for each file that their rows record."""
     for table, rows in chunks:
         for number, kind in enumerate(kinds):
             if kind.table == table:
@@ -86,7 +87,7 @@ def _listed(chunks: Iterator[Chunk], kinds: Sequence[RecordedFiles], listing: IO
 def _file_payloads(
     kind: RecordedFiles, name: str, digest: bytes, counts: FileCounts
 ) -> Generator[bytes, None, FileCounts]:
-    """Yield the payloads of the first intact copy of a file, if there is one. Return `counts` with this file."""
+    """Yield the payloads of the first intact copy of a file, if any, and return the updated `counts`."""
     for copy in kind.copies(name):
         with copy:
             if (size := _size_if_intact(copy, digest)) is not None:

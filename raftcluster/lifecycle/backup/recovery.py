@@ -1,17 +1,17 @@
-"""Recovery from a lost quorum: a survivor becomes a new cluster of one node.
+"""Recovery from a lost quorum: a survivor becomes a new single-node cluster.
 
-The new cluster has an id and certificates of its own, because the members that are given up may still run. One that
-returns is refused, and learns the reason from a statement that this node signs with its former key (see
+The new cluster has its own id and certificates, because the members that are given up may still be running. One that
+comes back is refused, and learns why from a statement that this node signs with its former key (see
 `recovery_statement`).
 
-    recover.json    the decision: written first, removed last; until then no node starts from the directory
+    recover.json    the decision: written first, removed last; no node starts from the directory while it exists
     certificates    of the new generation; then the statement, signed while the former key exists
     tables, log     converted by `StoppedNode`
     node.json       of the new cluster; then the former keys are deleted
 
-Every step can be repeated, so calling `recover` again completes an interrupted recovery.
+Every step is idempotent, so calling `recover` again completes an interrupted recovery.
 
-Programs never pass the parameter `load_mail`, because `raftcluster.assembly.operations` hands it in.
+Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
 from __future__ import annotations
@@ -79,10 +79,10 @@ _DECISION: Final[dict[str, type]] = {
     "decided_at": int,
     "why": list,
 }
-"""The fields of recover.json. "why" is [author, reason]. Earlier versions lack it, "observers" and the two dicts."""
+"""The fields of recover.json. "why" is [author, reason]. Older versions omit "why", "observers" and both dicts."""
 
 _Answers = dict[str, DataLoss | None]
-"""The other members that answer, by their ids, each with the changes that it has and this node lacks."""
+"""The other members that answer, by id, each with the changes that it has and this node lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,27 +102,27 @@ class Survivor:
     here: bool
     """Whether the member is this node. All others have to join the new cluster."""
     answers: bool
-    """Whether a node of the former cluster answers at the member's address. It is false for this node."""
+    """Whether a node of the former cluster answers at the member's address. Always false for this node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """The result of `backup.preview`, which shows the state from which a recovery on this node would begin.
+    """The result of `backup.preview`: the state from which a recovery on this node would start.
 
-    Compare the previews of all survivors. The one with the greatest `last_term`, and then the greatest `last_index`,
-    has the most recent state. Entries after its `last_index` are lost.
+    Compare the previews of all survivors. The one with the highest `last_term`, and then the highest `last_index`, has
+    the most recent state. Entries after its `last_index` are lost.
     """
 
     cluster: str
-    """The name of the cluster, which `backup.recover` wants as `confirm`."""
+    """The name of the cluster, which must be passed to `backup.recover` as `confirm`."""
     cluster_id: str
-    """The id of the cluster that is given up."""
+    """The id of the cluster that would be given up."""
     node: str
     """The name of this node."""
     node_id: str
     """The id of this node."""
     term: int
-    """The greatest term that this node knows."""
+    """The highest term that this node has seen."""
     last_term: int
     """The term of the last entry in this node's log."""
     last_index: int
@@ -130,7 +130,7 @@ class Preview:
     commit_index: int
     """The index up to which this node knows that the entries are committed."""
     applied_index: int
-    """The index up to which the tables on the disk are current. Later entries are applied from the log."""
+    """The index up to which the tables on disk are current. Later entries are applied from the log."""
     uncertain: int
     """The number of entries after `commit_index`. They are kept, whether or not a majority had them."""
     voter: bool
@@ -138,17 +138,17 @@ class Preview:
     voters: list[str]
     """The names of the former cluster's voters."""
     quorum: int
-    """The number of voters that the former cluster needs. If this many can be started, start them instead."""
+    """The number of voters that the former cluster needs. If that many can be started, do not recover: start them."""
     members: list[Survivor]
     """The members of the former cluster, including this node, sorted by name."""
     generation: int
-    """The certificate generation that is given up."""
+    """The certificate generation that would be given up."""
     config_revision: int
     """The revision of the configuration that the new cluster would have."""
     unfinished: bool
-    """Whether a recovery was begun here, and has to be completed by calling `backup.recover` again."""
+    """Whether a recovery was started here and must be completed by calling `backup.recover` again."""
     possible_loss: str = ""
-    """What this node is known to lack, such as the later changes of a running member or held mail. It may be empty."""
+    """What this node is known to lack, such as a running member's later changes or held mail. May be empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +156,7 @@ class Recovered:
     """The result of `backup.recover`, which describes the new cluster."""
 
     cluster: str
-    """The name of the new cluster, which is that of the former one."""
+    """The name of the new cluster, which is the same as that of the former one."""
     cluster_id: str
     """The id of the new cluster."""
     former_id: str
@@ -164,7 +164,7 @@ class Recovered:
     node: str
     """The name of the cluster's only node."""
     node_id: str
-    """The id of that node, which has not changed."""
+    """The id of the cluster's only node, which is unchanged by the recovery."""
     generation: int
     """The new cluster's first certificate generation."""
     index: int
@@ -187,21 +187,21 @@ def preview(
 ) -> Preview:
     """Show what `backup.recover` would keep of the stopped node in `path`, without changing anything.
 
-    The call also connects to the other members, to see which of them still answer, and have later changes.
+    The call also connects to the other members, to see which of them still answer and whether they have later changes.
 
     Args:
         path: The data directory of a surviving node.
-        machines, extensions: What the program passes to `Node.open`.
-        features: The features that the program supports. With None, only the library's own features are checked.
+        machines, extensions: The values that the application passes to `Node.open`.
+        features: The features that the application supports. If None, only the library's own features are checked.
 
     Returns:
-        How recent this node's state is, and what it knows of the other members.
+        How recent this node's state is, and what it knows about the other members.
 
     Raises:
-        Rejected: The directory holds no state of a cluster (code `nothing-to-recover`).
-        StorageRefusal: A node uses the directory, or it is not a data directory.
-        StorageFailed: The tables are gone or damaged. What a damaged log loses is named in `possible_loss`.
-        DataVersion: The program lacks a state machine or a feature that the data needs.
+        Rejected: The directory contains no cluster state (code `nothing-to-recover`).
+        StorageRefusal: The directory is in use by a node, or is not a data directory.
+        StorageFailed: The tables are missing or damaged. Losses from a damaged log are reported in `possible_loss`.
+        DataVersion: The application lacks a state machine or a feature that the data needs.
     """
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
@@ -254,19 +254,19 @@ def recover(
     reason: str = "",
     author: str = "",
 ) -> Recovered:
-    """Turn the stopped node in `path` into a new cluster of one node, after the former cluster has lost its quorum.
+    """Turn the stopped node in `path` into a new single-node cluster, after the former cluster has lost its quorum.
 
-    Use this only if the quorum is lost for good, because otherwise there are two clusters afterwards. The
-    new cluster has the former one's name, but a new id and new certificates. Start the node afterwards, and invite the
-    other hosts. After an error, either nothing has changed or calling again completes the recovery.
+    Use this only if the quorum is lost for good, or you will end up with two clusters. The new cluster has the same
+    name as the former one, but a new id and new certificates. Afterward, start the node and invite the other hosts.
+    After an error, either nothing has changed or calling again completes the recovery.
 
     Args:
-        path: The data directory of the survivor. `backup.preview` helps to choose the one with the latest state.
+        path: The data directory of the survivor. `backup.preview` helps you choose the one with the latest state.
         confirm: The name of the cluster, as a guard against mistakes.
-        machines, extensions, features: They have the same meaning as for `backup.preview`.
-        outlet: The system log that gets the event of the recovery, as for `Node.open`.
-        force: If true, recover even though so many voters answer that they form a majority with this node, or a member
-            that answers has later changes. A node that has lost its certificate does not need this.
+        machines, extensions, features: As for `backup.preview`.
+        outlet: The system log that receives the recovery event, as for `Node.open`.
+        force: If true, recover even if enough voters answer to form a majority with this node, or if a member that
+            answers has later changes. A node that has lost its certificate does not need this.
         reason, author: Why the cluster is recovered, and by whom. Both are recorded in the audit trail.
 
     Returns:
@@ -275,11 +275,11 @@ def recover(
     Raises:
         Rejected: `confirm` is not the cluster's name (code `not-confirmed`), a majority or a recovered member answers
             (`quorum-alive`), this node is the only voter and can start (`quorum-not-lost`), it was removed (`removed`),
-            it holds no state (`nothing-to-recover`), the cluster is being destroyed (`destroyed`), or a member that
+            it has no state (`nothing-to-recover`), the cluster is being destroyed (`destroyed`), or a member that
             answers has later changes (`only-there`).
         StorageRefusal, StorageFailed, DataVersion: The data cannot be used, as for `backup.preview`.
-        StorageFull: The disk has no room for the new state.
-        Refusal: The process that makes the certificates cannot be run.
+        StorageFull: There is not enough disk space for the new state.
+        Refusal: The process that creates the certificates cannot be run.
     """
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
@@ -297,7 +297,7 @@ def recover(
 def _open(
     directory: DataDirectory, node: dict[str, Any], machines: MachineSet, features: Sequence[str] | None
 ) -> StoppedNode:
-    """Read the node's state. Damage that a recovery cannot get past is refused as at a start."""
+    """Load the node's state. Damage that a recovery cannot work around raises the same error as at startup."""
     examination = examine(directory)
     if examination.has_lost_tables:
         refuse_damaged(directory, node, examination, has_app=bool(machines.embedded))
@@ -326,7 +326,7 @@ def _decide(
     force: bool,
     why: list[str],
 ) -> dict[str, Any]:
-    """Return the stored decision, else a new one, which is checked and stored."""
+    """Return the stored decision to recover. If there is none, check the preconditions and store a new one."""
     view = state.view()
     facts = _facts(directory, view)
     me = node["node_id"]
@@ -371,7 +371,7 @@ def _decide(
         "decided_at": int(time.time()),
         "why": why,
     }
-    _origin(decision, name, 0)  # a malformed reason is refused before the decision is stored
+    _origin(decision, name, 0)  # Reject a malformed reason before storing the decision.
     directory.write(RECOVER, (json.dumps(decision, indent=2, sort_keys=True) + "\n").encode())
     return decision
 
@@ -393,7 +393,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
 
 
 def _has_certificate(keystore: Keystore) -> bool:
-    """Return False if this node has lost its certificate: then it cannot link with any member, even if they answer."""
+    """Return False if this node has lost its certificate, so that it cannot link even with members that answer."""
     try:
         keystore.check(keystore.trust())
     except RaftclusterError:
@@ -402,18 +402,18 @@ def _has_certificate(keystore: Keystore) -> bool:
 
 
 def _pins_over_time(member: Member, keystore: Keystore) -> list[str]:
-    """Return the hexadecimal pins of a member's keys, with the earlier ones that a snapshot of its host may have."""
+    """Return the hexadecimal pins of a member's keys, including older ones that a snapshot of its host may have."""
     earlier = [link.content().voters.get(member.node_id) for link in keystore.readable_chain()]
     return sorted({pin.hex() for pin in (*member.pins, *earlier) if pin})
 
 
 def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
-    """Return the voters, with one that has given up its vote: no member can be replaced without its endorsement."""
+    """Return the voters, plus any that gave up its vote, since replacing a member needs its endorsement too."""
     return {*state.voters, *(each.node_id for each in view.away(state.voters))}
 
 
 def _later_changes(answering: _Answers) -> list[DataLoss]:
-    """Return the changes that this node lacks, beginning with the member that has the most."""
+    """Return the changes that this node lacks, starting with the member that has the most."""
     return sorted(filter(None, answering.values()), key=lambda each: (-each.number, each.member))
 
 
@@ -436,7 +436,7 @@ def _possible_loss(
 
 
 def _loss_since_stop(view: ClusterView, state: StoppedNode, me: str) -> str:
-    """Return what a recovery here may lose because this node had given up its vote, or "" if it had not."""
+    """Describe what a recovery here may lose because this node gave up its vote, or return "" if it did not."""
     if me not in [each.node_id for each in view.away(state.voters)]:
         return ""
     (partner,) = (view.members[each].name for each in state.voters)
@@ -455,7 +455,7 @@ def _is_majority(members: Collection[str], voters: set[str]) -> bool:
 def _check_quorum_lost(
     directory: DataDirectory, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any], answering: _Answers
 ) -> None:
-    """Raise `Rejected` if so many voters answer that they form a majority with this node."""
+    """Raise `Rejected` if enough voters answer to form a majority with this node."""
     view = state.view()
     voters = _needed_voters(view, state)
     alive = answering.keys() & voters
@@ -475,9 +475,9 @@ def _check_quorum_lost(
 
 
 def _check_no_unnoticed_recovery(node: dict[str, Any], recovered: Sequence[Member]) -> None:
-    """Raise `Rejected` if a member was recovered, and this node has not raised its alarm about that.
+    """Raise `Rejected` if another member was already recovered and this node has not raised an alarm about it.
 
-    After that alarm, a recovery here is the operator's choice of this node's data.
+    Once that alarm has been raised, a recovery here means that the operator has deliberately chosen this node's data.
     """
     for member in recovered:
         if member.node_id not in node.get(RECOVERED_MEMBERS, {}):
@@ -490,9 +490,9 @@ def _check_no_unnoticed_recovery(node: dict[str, Any], recovered: Sequence[Membe
 
 
 def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, Any]) -> tuple[_Answers, list[Member]]:
-    """Ask all other members at once whether they still run this cluster, and what exists only there.
+    """Ask all other members concurrently whether they still run this cluster, and what data only they have.
 
-    The second result has the members that run a recovered cluster instead.
+    Returns their answers, and the members that run a recovered cluster instead.
     """
     recovered: list[Member] = []
     view = state.view()
@@ -560,7 +560,7 @@ def _carry_out(
     keystore.keep(StoredTrust(revision, generation, (generation,), {}))
     keystore.forget(keystore.on_disk() - {generation})
     (directory.path / GENESIS).unlink(missing_ok=True)
-    if Part.RECEIPTS in state.examination.faults:  # The former cluster's receipts do not count any more.
+    if Part.RECEIPTS in state.examination.faults:  # The former cluster's receipts no longer apply.
         directory.remove(Part.RECEIPTS)
     removed = list(decision["removed"])
     with closing(Recorder(EventLog(directory.events), about, outlet)) as events:
@@ -609,7 +609,7 @@ def _sign(
     old = Keystore(directory, former.cluster_id, facts.founder)
     try:
         identity = old.identity(old.trust().presented)
-        key_matches(identity.key, identity.certificate)  # This raises if one of them is damaged.
+        key_matches(identity.key, identity.certificate)  # Raises if either one is damaged.
     except RaftclusterError:
         return
     root = keystore.roots([generation])[0]

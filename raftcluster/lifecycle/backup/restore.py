@@ -1,12 +1,12 @@
-"""Restoring a backup as a new cluster of one node.
+"""Restoring a backup as a new single-node cluster.
 
-The id, the node and the certificates are new, so members of the former cluster are refused until they join. The tables
-of all other state machines are kept, and so is the choice of a cluster without mail.
+The cluster id, the node and the certificates are new, so members of the former cluster are refused until they join. The
+tables of all other state machines are kept, as is the choice of running without mail.
 
-    restore.json    written first, removed last: what an interrupted restore has left is deleted by the next one
+    restore.json    written first, removed last: the next restore deletes what an interrupted one left behind
     node.json       written when everything else is complete
 
-Programs never pass the parameter `load_mail`, because `raftcluster.assembly.operations` hands it in.
+Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Restored:
     node: str
     """The name of the cluster's only node."""
     node_id: str
-    """The id of that node."""
+    """The id of the cluster's only node."""
     generation: int
     """The cluster's first certificate generation, which is one after the former cluster's last."""
     index: int
@@ -74,7 +74,7 @@ class Restored:
     backup: Summary
     """The summary of the backup that was restored."""
     mail: bool = True
-    """False if the cluster is one without mail, as the former was."""
+    """Whether the cluster has mail, which is the same as for the former cluster."""
 
 
 def restore(
@@ -97,36 +97,37 @@ def restore(
     author: str = "",
     progress: Callable[[str], None] = lambda text: None,
 ) -> Restored:
-    """Create a new cluster of one node with the state in a backup.
+    """Create a new single-node cluster from the state in a backup.
 
     The cluster gets a new id and new certificates, so the former members have to join it. It has mail if the former
-    cluster had, and the held messages if the backup was made `with_mail`. The whole backup is verified before anything
-    is changed. This starts no node.
+    cluster did, and includes the held messages if the backup was made `with_mail`. The whole backup is verified before
+    anything is changed. This does not start a node.
 
     Args:
-        path: The data directory of the new node. It must be empty or missing, unless an interrupted call has begun it.
+        path: The data directory of the new node. It must be empty or missing, or left over from an interrupted call.
         file: The backup file.
-        node: The name of the new node. The default is this host's name among the members in the backup, found by the
-            host name or by its addresses. If no member fits, it is the host name.
-        listen, advertise, firewall, reason, author, progress: They have the same meaning as for `init`.
-        cluster: The name of the new cluster. The default is that of the former cluster.
-        product: The program that will run the node. Its name must be the one in the backup.
-        machines, extensions: What the program will pass to `Node.open`. They must fit the tables in the backup.
-        features: The features that the program supports. With None, only the library's own features are checked.
-        outlet: The system log that gets the event of the restore, as for `Node.open`.
-        today: Today's date as YYYY-MM-DD, which confirms this host's clock. Cluster time then begins at that clock,
-            even if the backup has held mail and is days old, or if its time is later.
+        node: The name of the new node. Defaults to this host's name among the members in the backup, matched by host
+            name or by address. If no member matches, it defaults to the host name.
+        listen, advertise, firewall, reason, author, progress: As for `init`.
+        cluster: The name of the new cluster. Defaults to that of the former cluster.
+        product: The application that will run the node. Its name must match the one in the backup.
+        machines, extensions: The values that the application will pass to `Node.open`. They must match the tables in
+            the backup.
+        features: The features that the application supports. If None, only the library's own features are checked.
+        outlet: The system log that receives the restore event, as for `Node.open`.
+        today: Today's date as YYYY-MM-DD, to confirm this host's clock. Cluster time then starts from that clock, even
+            if the backup contains held mail and is days old, or if the backup's time is later.
 
     Returns:
         The names and ids of the new cluster and its node.
 
     Raises:
-        BackupDamaged: The file was changed or cut off, or holds no cluster.
-        BackupForeign: The backup is of another product, or has tables, features or a format that this program cannot
-            use.
+        BackupDamaged: The file was modified or truncated, or contains no cluster.
+        BackupForeign: The backup is from another product, or has tables, features or a format that this application
+            cannot use.
         Rejected: A name or an address is invalid, or the clock does not show `today`.
         StorageRefusal: The directory is not empty.
-        StorageFull: The disk has no room for the tables.
+        StorageFull: There is not enough disk space for the tables.
         Refusal: The file cannot be read, or the firewall cannot be used, as for `init`.
     """
     summary = summarize(file, progress=occasionally(progress))
@@ -215,7 +216,7 @@ def _describe_age(age_ms: int) -> str:
 
 
 def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
-    """Return the name that this host had in the backup's cluster. Its own settings and tables are stored under it."""
+    """Return this host's name in the backup's cluster, under which its own settings and tables are stored."""
     if name := name_among(summary.members):
         progress(f"this host is {name}, as in the backup")
         return name
@@ -228,9 +229,10 @@ def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
 
 
 def _check(summary: Summary, product: str, machines: MachineSet, features: Sequence[str] | None) -> None:
-    """Raise `BackupForeign` if this program cannot use the backup.
+    """Raise `BackupForeign` if this application cannot use the backup.
 
-    That is so if the backup is of another product, has other versions of the tables, or needs unsupported features.
+    That is the case if the backup is from another product, has different schema versions, or needs unsupported
+    features.
     """
     if product_name(summary.product) != product_name(product):
         raise BackupForeign(
@@ -259,7 +261,7 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
 
 
 def _clear(directory: DataDirectory) -> None:
-    """Record that a restore has begun, and delete what an interrupted one has left."""
+    """Record that a restore has started, and delete anything left by an interrupted one."""
     directory.write(RESTORE, json.dumps({"begun_at": int(time.time())}).encode())
     for folder in (directory.tables, directory.log, directory.path / "certificates"):
         for each in folder.iterdir():
@@ -274,9 +276,9 @@ def install(
     kinds: Mapping[str, RecordedFiles],
     progress: Callable[[str], None] = lambda text: None,
 ) -> None:
-    """Fill the empty tables with the backup's rows, and hand its files to their `kinds`, which are given by name.
+    """Fill the empty tables with the backup's rows, and pass its files to the matching entries of `kinds`.
 
-    Raises `BackupDamaged` if the file has another checksum by now.
+    Raises `BackupDamaged` if the file's checksum no longer equals `checksum`.
     """
     with BackupReader(file) as reader, closing(LmdbTableStore(directory.tables)) as store:
         index = reader.header.index
@@ -292,7 +294,7 @@ def install(
                 "the rows were not installed", subject=str(directory.path), remedy="verify the backup, try again"
             )
         for name, files in groupby(reader.files(), lambda each: each.kind):
-            if name in kinds:  # Otherwise the file has changed, which its checksum shows.
+            if name in kinds:  # Otherwise the backup has changed, which the checksum will reveal.
                 kinds[name].restore(directory.path, ((each.name, each.pieces) for each in files))
         if reader.sum.hex() != checksum:
             raise BackupDamaged(f"{file} has changed meanwhile", subject=os.fspath(file), remedy="try again")

@@ -1,8 +1,8 @@
-"""Makes backups by schedule: a node writes them to a folder of its host, and keeps the newest ones.
+"""Scheduled backups: a node writes them to a folder on its host, and keeps the newest ones.
 
-The names of the files say when the next one is due, so a backup that was missed while the node was down is made up for.
-An old file is deleted only after a new one was read back, and only if this node has written it in this cluster.
-The ending of a name says whether the file has mail, and whether it lacks some.
+The file names determine when the next backup is due, so one that was missed while the node was down is made up for. An
+old file is deleted only after a new one has been read back, and only if this node wrote it in this cluster. A file's
+suffix shows whether it includes mail, and whether some mail is missing.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
-"""The schedule is read at this interval, since the wall clock may be set. A failed backup waits as long."""
+"""Interval for checking the schedule, since the wall clock may be changed. Also the retry delay after a failure."""
 BACKUP_HANG_SECONDS: Final = 120.0
-"""A backup hangs when it has not advanced for this long. It may wait for a checkpoint, or for a slow disk to sync."""
+"""Time without progress after which a backup counts as hung. It may be waiting for a checkpoint or a slow sync."""
 
 
 log = logging.getLogger("raftcluster.backup")
@@ -53,12 +53,12 @@ class _Schedule(NamedTuple):
     with_mail: bool
 
     def stored(self) -> dict[str, Value]:
-        """Return the value of `KEY`. It names `with_mail` only if that is set, because version 0.2 refuses the key."""
+        """Return the value to store under `KEY`. Omits `with_mail` unless it is set, because version 0.2 rejects it."""
         return {name: value for name, value in self._asdict().items() if name != "with_mail" or value}
 
 
 def _checked(value: Value) -> _Schedule:
-    """Return the schedule in a value of `KEY`. Raises `Rejected`."""
+    """Validate and return the schedule in a value of `KEY`. Raises `Rejected`."""
     if not isinstance(value, dict) or {*value, "with_mail"} != set(_Schedule._fields):
         raise invalid(KEY, value, "use `raftcluster backup schedule`")
     folder, every, keep, with_mail = (value.get(name, False) for name in _Schedule._fields)
@@ -74,9 +74,9 @@ def _checked(value: Value) -> _Schedule:
 
 
 class ScheduledBackups:
-    """The backups that this node writes by itself. Programs reach them as `node.backups`.
+    """The backups that this node writes automatically. Available as `node.backups`.
 
-    Any thread may call the methods. Once there is a schedule, the backups are written on a thread of their own.
+    The methods may be called from any thread. Once there is a schedule, the backups are written on a dedicated thread.
     """
 
     def __init__(
@@ -87,9 +87,9 @@ class ScheduledBackups:
         kinds: Sequence[RecordedFiles],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """`origin` names the node and its cluster in the names of files.
+        """Set up the scheduler. `origin` identifies the node and its cluster in file names.
 
-        `content` makes a backup, which has the files of these `kinds` if its argument `with_mail` is true.
+        `content(with_mail)` produces a backup, which includes the given `kinds` of files if `with_mail` is true.
         """
         self._local = local
         self._content = content
@@ -106,30 +106,30 @@ class ScheduledBackups:
         )
         self._is_open = False
         self._failure = ""
+        # The alarm text while the newest backup lacks files.
         self._incomplete = ""
-        """The alarm's text while the newest backup lacks files."""
         self._has_waited = False
         local.guard(KEY, lambda values: [_checked(each) for each in values.values()], self._on_changed)
 
     def schedule(
         self, folder: str | os.PathLike[str], *, every: float | str = DAY, keep: int = 7, with_mail: bool = False
     ) -> dict[str, Value]:
-        """Write backups to a folder at regular times. The schedule replaces any former one, and outlasts restarts.
+        """Write backups to a folder at regular intervals. The schedule replaces any earlier one, and survives restarts.
 
         Args:
-            folder: The folder for the files. It is created if it is missing.
-            every: The time between two backups, in seconds or as a string with a unit. The first is written at once,
-                unless the folder has one that is recent enough.
-            keep: How many of the newest backups are kept.
-            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some raises the alarm
-                `backup` until the next one, and the newest one that lacks none is then kept as well.
+            folder: The folder for the files. It is created if it does not exist.
+            every: The interval between backups, in seconds or as a string with a unit. The first backup is written
+                immediately, unless the folder already has a recent enough one.
+            keep: How many of the newest backups to keep.
+            with_mail: Include the held messages, as `Node.backup` does. A backup that lacks some of them raises the
+                `backup` alarm until the next backup, and the newest complete backup is then kept as well.
 
         Returns:
             The new `status`.
 
         Raises:
             Rejected: An argument is invalid.
-            StorageRefusal: The node cannot write to the folder, or the folder is deleted when the service stops.
+            StorageRefusal: The node cannot write to the folder, or the folder would be deleted when the service stops.
         """
         seconds = to_seconds(every, "every") if isinstance(every, str) else every
         wanted = _checked({"folder": os.path.abspath(folder), "every": seconds, "keep": keep, "with_mail": with_mail})
@@ -148,20 +148,20 @@ class ScheduledBackups:
         return self.status()
 
     def cancel(self) -> None:
-        """End the schedule, if there is one. The files stay."""
+        """Cancel the schedule, if there is one. Existing backup files are kept."""
         if self._stored():
             self._local.delete(KEY)
 
     def status(self) -> dict[str, Value]:
         """Return the schedule and its state, or an empty dict if there is no schedule.
 
-        `files` lists the backups from the oldest on, `next` is the time of the next one, and `failure` describes the
-        last failure.
+        `files` lists the backups, oldest first. `next` is the time of the next backup, and `failure` describes the last
+        failure.
         """
         if (wanted := self._stored()) is None:
             return {}
         files: dict[Path, float] = {}
-        with suppress(OSError):  # The thread reports it.
+        with suppress(OSError):  # The backup thread reports the error.
             files = self._files(wanted)
         due = max(self._clock(), _due(wanted, files))
         failure = self._failure or self._incomplete
@@ -172,11 +172,11 @@ class ScheduledBackups:
     astatus = twin(status)
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes."""
+        """Return the messages of the active alarms, by code."""
         return {"backup": failure} if (failure := self._failure or self._incomplete) else {}
 
     def start(self) -> None:
-        """Follow the stored schedule."""
+        """Start following the stored schedule, if there is one."""
         self._is_open = True
         with suppress(RaftclusterError):  # If it cannot be read, the thread reports that.
             if self._stored() is None:
@@ -184,7 +184,7 @@ class ScheduledBackups:
         self._on_changed()
 
     def close(self) -> None:
-        """Give up a backup that is being written, and end the thread."""
+        """Abort any backup in progress, and stop the thread."""
         self._is_open = False
         self._task.close()
 
@@ -212,14 +212,15 @@ class ScheduledBackups:
         return pause
 
     def _on_failure(self, error: Exception) -> None:
-        if isinstance(error, Unavailable) and not self._has_waited:  # A start or an election is no cause for an alarm.
+        # A startup or an election is no cause for an alarm.
+        if isinstance(error, Unavailable) and not self._has_waited:
             self._has_waited = True
         elif not self._failure:
             self._failure = f"the scheduled backup has failed, and is tried again every minute: {error}"
             log.error("%s", self._failure)
 
     def _follow(self, wanted: _Schedule) -> float:
-        """Write a backup if one is due. Returns the seconds until the next look."""
+        """Write a backup if one is due, and return the seconds until the next check."""
         _check_not_private(wanted.folder)
         now = self._clock()
         folder = Path(wanted.folder)
@@ -227,7 +228,7 @@ class ScheduledBackups:
         self._incomplete = _describe_incomplete(files) if wanted.with_mail else ""
         if (left := _due(wanted, files) - now) > 0:
             return left
-        for each in folder.iterdir():  # A node that was killed has left these.
+        for each in folder.iterdir():  # Clean up after a node that was killed.
             name = each.name.removeprefix(".").removesuffix(".part")
             if self._time_of(name) is not None and (each.name == f".{name}.part" or not each.stat().st_size):
                 each.unlink()
@@ -277,15 +278,15 @@ class ScheduledBackups:
             yield piece
 
     def _advance(self) -> None:
-        """Note that a piece of the backup is done. Raises `Unavailable` if the node is closed."""
+        """Record progress on the backup. Raises `Unavailable` if the node is closed."""
         self._job.note_progress()
         if not self._is_open:
             raise Unavailable("the node is closed", subject="backup")
 
     def _files(self, wanted: _Schedule) -> dict[Path, float]:
-        """Return this node's complete backups with their times, the oldest first.
+        """Return this node's fully written backups with their timestamps, oldest first.
 
-        A backup whose time lies in the future was written while the clock was ahead, and does not count.
+        A backup with a timestamp in the future was written while the clock was ahead, and is ignored.
         """
         times = {each: self._time_of(each.name) for each in sorted(Path(wanted.folder).iterdir())}
         return {each: at for each, at in times.items() if at and at <= self._clock() and each.stat().st_size}
@@ -298,7 +299,7 @@ class ScheduledBackups:
 
 
 def _check_not_private(folder: str) -> None:
-    """Raise `StorageRefusal` for a folder in the service's own /tmp or /var/tmp, which systemd's `PrivateTmp` makes."""
+    """Raise `StorageRefusal` for a folder in the private /tmp or /var/tmp created by systemd's `PrivateTmp`."""
     source = ""
     path = Path(folder).resolve()
     with suppress(OSError):
@@ -318,7 +319,7 @@ def _is_incomplete(file: Path) -> bool:
 
 
 def _describe_incomplete(files: dict[Path, float]) -> str:
-    """Return the text of the alarm if the newest of these backups lacks files, and otherwise an empty text."""
+    """Return the alarm text if the newest of these backups is incomplete, or else ""."""
     newest = next(reversed(files), None)
     if newest is None or not _is_incomplete(newest):
         return ""
@@ -329,6 +330,6 @@ def _describe_incomplete(files: dict[Path, float]) -> str:
 
 
 def _due(wanted: _Schedule, files: dict[Path, float]) -> float:
-    """Return the time of the next backup. One without mail does not count for a schedule with mail."""
+    """Return when the next backup is due. Backups without mail do not count toward a schedule with mail."""
     times = [at for file, at in files.items() if not wanted.with_mail or file.name.endswith((_WITH_MAIL, _INCOMPLETE))]
     return max(times, default=-wanted.every) + wanted.every

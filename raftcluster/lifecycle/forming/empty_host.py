@@ -1,4 +1,4 @@
-"""A host without a node: it asks the listed hosts, and answers them, until it can found the cluster or join it."""
+"""The empty host's side of forming: it polls and answers the listed hosts until it can found or join the cluster."""
 
 from __future__ import annotations
 
@@ -50,13 +50,13 @@ from raftcluster.transport.ports import Address, Identity
 from raftcluster.transport.stream import Stream
 
 FORMING_RETRY_SECONDS: Final = 5.0
-"""An empty host waits this long before it asks a peer that has refused it, because a member logs each refusal."""
+"""Delay before an empty host retries a peer that refused it, because a member logs every refusal."""
 OBSERVERS_ANSWER_SECONDS: Final = 3.0
-"""A voter that finds no member among the voters gives the observers this long to say that they are members."""
+"""How long a voter that finds no member among the voters waits for observers to answer as members."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
-"""The pause after a failed join doubles with each failure, up to this long."""
+"""Upper limit for the backoff after a failed join, which doubles with each failure."""
 FORMING_LOG_SECONDS: Final = 60.0
-"""An unchanged reason to wait is logged again after this time."""
+"""Interval at which an unchanged reason for waiting is logged again."""
 
 
 log = logging.getLogger("raftcluster.forming")
@@ -65,27 +65,27 @@ REASON: Final = "formed from the list of peers"
 _FOR_HOSTS: Final = "waiting for other hosts"
 _FOR_NAME: Final = "waiting until its name and its address agree"
 _TRACES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
-"""Files of a node, also of a damaged one, or of an operation that must be completed."""
+"""Files that indicate a node, even a damaged one, or an operation that must be completed."""
 
 
 def is_empty(path: Path) -> bool:
-    """Return True if the directory has no more than an interrupted `init` or `join` leaves."""
+    """Return True if the directory contains no node, but at most leftovers of an interrupted `init` or `join`."""
     return not any(os.path.lexists(path / name) for name in _TRACES)
 
 
 class Waiting(NamedTuple):
-    """What a host without a node waits for."""
+    """What a host without a node is waiting for."""
 
     text: str
-    """The whole reason, with names and remedies."""
+    """The full reason, with host names and remedies."""
     public: str = _FOR_HOSTS
-    """The kind of reason, without names, for those who have not signed in."""
+    """A summary of the reason without names, for users who have not signed in."""
 
 
 class EmptyHost:
-    """Makes `path` a node's data directory, by founding the cluster or by joining it.
+    """Turns `path` into a node's data directory, by founding or joining the cluster.
 
-    One thread calls the methods. The questions of other hosts are answered on the threads of their streams.
+    Call the methods from a single thread. Questions from other hosts are answered on their streams' threads.
     """
 
     def __init__(
@@ -103,11 +103,11 @@ class EmptyHost:
         Args:
             path: The data directory, which has no node yet.
             roster: The settings that all hosts share.
-            mark: The mark of the directory, which exists if this host was a member.
-            product: The embedding program, as for `Node.open`.
-            join: `raftcluster.join` with the program's own arguments.
-            is_stopped: Returns True when `form` is to give up.
-            on_waiting: It is called with each new reason for waiting.
+            mark: The directory's marker file, which exists if this host was a member.
+            product: The application, as for `Node.open`.
+            join: `raftcluster.join`, with the application's own arguments already bound.
+            is_stopped: Returns True when `form` should give up.
+            on_waiting: Called with each new reason for waiting.
 
         Raises:
             Refusal: This host is not on the list, or its port, directory or firewall cannot be used.
@@ -125,27 +125,27 @@ class EmptyHost:
         self._table: NodeTable | None = None
         self._pause = limits.FORMING_SECONDS
         self._logged = "", 0.0
+        # Why this host can neither found nor join, regardless of what the others answer.
         self._hindrance: Waiting | None = Waiting("it is starting")
-        """This is why the host can neither found nor join, whatever the others answer."""
         self._backoff = 0.0
         self._join_at = 0.0
+        # Why the last join failed. The next attempt waits until `_join_at`.
         self._failure = ""
-        """This is why the last join has failed. The next one is not tried before `_join_at`."""
         self._firewall_remedies: list[str] = []
         self._take_entry(*roster.own_entry())
         DataDirectory.begin(path, is_empty).close()
         if not self._tombstone():
             mark.note_roster()
-        # TLS needs a certificate. This one needs no trust: the proofs name it.
+        # TLS needs a certificate. Nobody has to trust this one, because the proofs cover it.
         key = new_key()
         minted = mint(NO_CLUSTER, 1, {NO_CLUSTER: make_request(key, NO_CLUSTER)}, gently=False)
         self._credentials = Identity(NO_CLUSTER, NO_CLUSTER, 1, minted.certificates[NO_CLUSTER], key), [minted.root_pem]
 
     def form(self) -> bool:
-        """Wait until the directory has a node and return True, or return False when stopped.
+        """Block until the directory has a node and return True, or return False if stopped first.
 
         Raises:
-            Refusal: The disk, the port or the firewall of this host fails. Faults of other hosts are waited out.
+            Refusal: This host's disk, port or firewall failed. Faults on other hosts are waited out.
         """
         try:
             while is_empty(self._path):
@@ -161,7 +161,7 @@ class EmptyHost:
             self._remove_table()
 
     def _take_entry(self, name: str, listen: Address) -> None:
-        """Act as the listed host `name` from now on. The host must not be answering."""
+        """Take on the identity of the listed host `name`. Must not be called while this host is answering."""
         self._remove_table()
         self._name = name
         self._listen = listen
@@ -173,10 +173,10 @@ class EmptyHost:
             self._firewall_remedies.append(text)
 
         self._nft = Nft() if bootstrap.firewall_record(listen, self._roster.firewall, on_remedy) else None
-        sockets.listen(listen).close()  # The firewall of a port that another process has must not change.
+        sockets.listen(listen).close()  # Fail early rather than change the firewall for another process's port.
 
     def _wait_for_step(self) -> Callable[[], None] | None:
-        """Ask until there is something to do that needs the port, and return it. Return None when stopped."""
+        """Poll the other hosts until there is an action that needs the port, and return it. Return None if stopped."""
         first = next(iter(self._roster.hosts))
         while not self._is_stopped():
             if not is_empty(self._path):  # Its volume was mounted, or a backup was restored.
@@ -227,7 +227,7 @@ class EmptyHost:
         if len(named) != 1 or named[0] == self._name:
             return None
         if all(is_address(self._roster.hosts[each][0]) for each in (self._name, *named)):
-            return None  # No look-up is involved that could be stale.
+            return None  # No DNS lookup is involved that could be stale.
         remedy = "wait until DNS is up to date, or name its entry with --node"
         return Waiting(f"its host name says {named[0]}, but it has the address of {self._name} ({remedy})", _FOR_NAME)
 
@@ -235,7 +235,7 @@ class EmptyHost:
         return self._tombstone() or self._mark.reason_not_to_found(self._roster.name)
 
     def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
-        """Yield the answers of all other voters. If none is a member, a voter adds those of the observers that are."""
+        """Yield the other voters' answers. If none is a member and this host votes, add observers that are members."""
         voters = self._roster.voters
         has_member = False
         for name, answer in self._ask_all({*voters} - {self._name}, math.inf):
@@ -249,7 +249,7 @@ class EmptyHost:
                 yield name, answer
 
     def _ask_all(self, names: Collection[str], seconds: float) -> Iterator[tuple[str, FormingAnswer]]:
-        """Ask these hosts at once, and yield their answers as they arrive within `seconds`."""
+        """Ask the given hosts concurrently, and yield their answers as they arrive, for up to `seconds`."""
         questions = fan_out.start_questions("raftcluster-forming", lambda name: self._ask(name, self._question), names)
         missing = set(names)
         for name, answer in fan_out.answers_within(questions, seconds, self._is_stopped):
@@ -281,7 +281,7 @@ class EmptyHost:
         return self._question._replace(wants_token=True, token_id=token_id, node_id=node_id)
 
     def _wait(self, reasons: dict[str, str], public: str = _FOR_HOSTS, members: Collection[str] = ()) -> None:
-        """Report the reasons, and pause. Those of `members` come first, because only a member can admit this host."""
+        """Report the reasons for waiting, then sleep. `members` come first, since only they can admit this host."""
         names = sorted(reasons, key=lambda name: (name not in members, name))
         text = "; ".join(f"for {name}: {reasons[name]}" for name in names)
         text += "".join(f"; at its start this host found: {each}" for each in self._firewall_remedies)
@@ -295,9 +295,10 @@ class EmptyHost:
             time.sleep(self._pause / 20)
 
     def _observers_pause(self) -> float:
-        """Return the seconds for which this host pauses if it is an observer, and otherwise 0.
+        """Return a randomized pause in seconds if this host is an observer, or else 0.
 
-        A host answers only `JOIN_STREAMS` others at once, and dozens of observers must not crowd out those that join.
+        A host serves only `JOIN_STREAMS` others concurrently, and dozens of observers must not crowd out the hosts that
+        are joining.
         """
         if self._name not in self._roster.observers:
             return 0.0
@@ -313,7 +314,7 @@ class EmptyHost:
         self._roster.check_new_secret()
         log.info("all listed hosts are empty: %s founds cluster %s", self._name, self._roster.name)
         self._remove_table()
-        if exists(self._path / "join.json"):  # No member is left of the cluster that this host was joining.
+        if exists(self._path / "join.json"):  # The cluster that this host was joining has no members left.
             with DataDirectory.open(self._path) as directory:
                 Keystore(directory, "", "").forget([UNNUMBERED, *directory.generations()])
                 directory.remove("join.json")
@@ -386,9 +387,9 @@ class EmptyHost:
         return FormingAnswer(WAIT, reason) if reason else FormingAnswer(EMPTY, self._name)
 
     def _tombstone(self) -> str:
-        """Return the reason not to found a cluster of this name again, or "" if there is none.
+        """Return a reason not to found the cluster if one of the same name was destroyed, or else "".
 
-        Without this, a restarted container would found a destroyed cluster again.
+        Without this check, a restarted container would found a destroyed cluster again.
         """
         kept = Archive(archive(self._path))
         for each in kept.statements(math.inf):
@@ -400,7 +401,7 @@ class EmptyHost:
     # ---- the firewall
 
     def _update_table(self) -> None:
-        """Admit the listed hosts alone.
+        """Update the firewall table to admit only the listed hosts.
 
         The table replaces those of former nodes. After a crash, the next node removes it.
         """

@@ -12,9 +12,9 @@ from raftcluster.storage.directory import archive
 
 
 def known_clusters(path: Path, marks: str | None) -> list[str]:
-    """Return the name of the cluster of the node in `path`, or without a node those in its mark and its tombstones.
+    """Return the cluster name of the node in `path` or, if there is no node, the names in its mark and tombstones.
 
-    `marks` is the folder of the mark. Raises `StorageFailed` if the file that describes the node is damaged.
+    `marks` is the folder that contains the mark. Raises `StorageFailed` if the file that describes the node is damaged.
     """
     if node := existing_node(path):
         return [node["cluster"]]

@@ -1,7 +1,7 @@
-"""The mark: a file outside a data directory, which says that the directory has had a member of a cluster.
+"""The mark: a file outside a data directory, recording that the directory has held a member of a cluster.
 
-An empty directory alone does not show whether its host is new, was emptied, or has started without its volume.
-An empty host that hears from an observer with the cluster's data writes a mark too, since the observer may stop.
+An empty directory alone does not show whether its host is new, was wiped, or started without its volume. An empty host
+also writes a mark when it hears from an observer that has the cluster's data, since that observer may stop.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from raftcluster.storage.directory import DataDirectory, read_object, refusals, 
 log = logging.getLogger("raftcluster.forming")
 
 _FOLDER: Final = "marks"
-"""This field of node.json names the folder of the mark, so that a destruction finds it."""
+"""Field of node.json that names the mark's folder, so that the teardown can find the mark."""
 
 
 class Mark:
-    """The mark of the data directory `path`. It lies in `folder`, or beside the directory if that is None."""
+    """The marker file of the data directory `path`. It is in `folder`, or next to the directory if that is None."""
 
     def __init__(self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None) -> None:
         self._directory = Path(os.path.abspath(path))
@@ -37,9 +37,9 @@ class Mark:
             digest = hashlib.sha256(os.fsencode(self._directory)).hexdigest()[:12]
             self.file = Path(self._folder, f"{self._directory.name}-{digest}.member")
         self.failure = ""
-        """Why the last `write` has failed, with the remedy; it is empty if it has not."""
+        """Why the last write failed, including the remedy, or "" if it did not fail."""
+        # Content that `note_observer` failed to write. It stays in effect for the life of this process.
         self._unwritten: dict[str, Any] | None = None
-        """The content that `note_observer` could not write. It counts for as long as this process runs."""
 
     @classmethod
     def of_node(cls, path: str | os.PathLike[str], node: Mapping[str, Any]) -> Mark:
@@ -48,7 +48,7 @@ class Mark:
         return cls(path, folder if isinstance(folder, str) else None)
 
     def write(self) -> None:
-        """Mark the directory of a node that does not run yet. After a `failure` the node may run all the same."""
+        """Write the mark for a node that is not running yet. Sets `failure` on error, and the node may still run."""
         self.failure = ""
         try:
             with DataDirectory.open(self._directory) as directory:
@@ -62,13 +62,13 @@ class Mark:
             self._store(content)
 
     def note_roster(self) -> None:
-        """Mark the empty directory with no cluster, which hinders nothing, but shows `status` that a start helps."""
+        """Write a mark without a cluster name. It blocks nothing, but tells `status` that a start will help."""
         if self._read() is None:
-            with suppress(RaftclusterError):  # `write` reports that, once there is a member to protect.
+            with suppress(RaftclusterError):  # `write` reports the error once there is a member to protect.
                 self._replace({"cluster": "", "directory": str(self._directory)})
 
     def note_observer(self, cluster: str, observer: str) -> None:
-        """Mark the empty directory, because this observer has answered as a member of the cluster."""
+        """Mark the empty directory, because `observer` has answered as a member of `cluster`."""
         if not self.reason_not_to_found(cluster):
             content = {"cluster": cluster, "directory": str(self._directory), "observer": observer}
             self._store(content)
@@ -118,7 +118,7 @@ class Mark:
         )
 
     def unmounted_volume(self) -> str:
-        """Return the mount point of the volume that had the member's data if it is not mounted, and otherwise ""."""
+        """Return the mount point of the volume that held the member's data if it is not mounted, or else ""."""
         volume = str((self._read() or {}).get("volume") or "")
         mounted = mount_points()
         return volume if mounted and volume not in mounted else ""
@@ -134,14 +134,14 @@ class Mark:
         )
 
     def _read(self) -> dict[str, Any] | None:
-        """Return the content, or None without a mark. A mark that cannot be read still counts, with no content."""
+        """Return the mark's content, or None if there is no mark. An unreadable mark still counts, and yields `{}`."""
         try:
             return read_object(self.file)
         except RaftclusterError:
             return {} if os.path.lexists(self.file) else None
 
     def _volume(self) -> str:
-        """Return the mount point of the file system that has the directory, or "" if that is unknown."""
+        """Return the mount point of the file system that contains the directory, or "" if it is unknown."""
         real = self._directory.resolve()
         mounted = mount_points()
         return next((str(each) for each in (real, *real.parents) if str(each) in mounted), "")

@@ -8,12 +8,12 @@ from raftcluster.extension import Extension
 
 
 class MarkAlarm(Extension):
-    """Raises the alarm `mark` for as long as the node runs, since a mark is written only before the node starts."""
+    """Raises the `mark` alarm for as long as the node runs, since a mark is written only before the node starts."""
 
     name = "raftcluster-mark"
 
     def __init__(self, failure: str) -> None:
-        """`failure` says why the mark could not be written, and what helps."""
+        """Store `failure`, which explains why the mark could not be written and how to fix that."""
         self._failure = failure
 
     def alarms(self) -> Mapping[str, str]:

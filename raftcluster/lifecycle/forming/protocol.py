@@ -1,12 +1,15 @@
-"""The question of an empty host, on a connection for joining: see `membership.joining.join_protocol`.
+"""The forming protocol: an empty host's question and its answer, exchanged on a join connection.
+
+See `membership.joining.join_protocol` for that connection's other messages.
 
     empty host                                any listed host
                             <-- nonce
     {"form": [question, proof]}  -->          refuses without a valid proof, and reveals nothing
                             <-- {"answer": [answer, proof]}
 
-A proof is an HMAC over both nonces, the certificate of the answering side, and the messages so far. So it is worth
-nothing on another connection, and the certificate needs no other trust. Neither the secret nor that of a token is sent.
+A proof is an HMAC over both nonces, the answering side's certificate, and the messages so far. It therefore cannot be
+replayed on another connection, and the certificate needs no other verification. Neither the roster's secret nor a
+token's secret is ever sent.
 """
 
 from __future__ import annotations
@@ -33,28 +36,29 @@ MEMBER: Final = "member"
 INVITED: Final = "invited"
 WAIT: Final = "wait"
 OTHER_SECRET: Final = "other-secret"
-"""The code with which a host refuses a question whose proof is wrong."""
+"""The error code with which a host refuses a question whose proof is wrong."""
 WITHOUT_MAIL: Final = " without mail"
-"""This ends the `listing` in the question of a host that would found a cluster without mail.
+"""Suffix of `Question.listing` from a host that would found a cluster without mail.
 
-A further field would be malformed to a host of release 0.2. This way it reports that the lists differ, and waits.
+A host running release 0.2 would reject an extra field as malformed. With a suffix, it reports that the lists differ,
+and waits.
 """
 
 
 class Question(NamedTuple):
-    """The settings and the name of the empty host."""
+    """An empty host's question, which carries its settings and its name."""
 
     cluster: str
     listing: str
     name: str
     wants_token: bool = False
     token_id: str = ""
-    """This and `node_id` are those of an attempt to join that was interrupted, or else empty."""
+    """Token id of an interrupted attempt to join, or "". `node_id` is the node id of the same attempt."""
     node_id: str = ""
 
 
 class FormingAnswer(NamedTuple):
-    """The state of the host that was asked."""
+    """The answer to a `Question`: the state of the host that was asked."""
 
     state: str
     text: str = ""
@@ -63,11 +67,11 @@ class FormingAnswer(NamedTuple):
 
 
 def ask(roster: Roster, address: Address, origin: str, question: Question) -> FormingAnswer:
-    """Ask the host at `address`, from the own address `origin`, and return its proven answer.
+    """Send `question` to the host at `address` from the local address `origin`, and return its verified answer.
 
     Raises:
-        Rejected: The host has another secret or none. The code is `OTHER_SECRET`.
-        RaftclusterError: The connection has failed, as for `dial_any_cluster`.
+        Rejected: The host has a different secret, or none. The code is `OTHER_SECRET`.
+        RaftclusterError: The connection failed, as for `dial_any_cluster`.
     """
     with closing(dial_any_cluster(address, origin)) as stream:
         challenge = field(stream.receive(), "nonce", bytes)
@@ -88,11 +92,11 @@ def ask(roster: Roster, address: Address, origin: str, question: Question) -> Fo
 def answer(
     roster: Roster, stream: Stream, challenge: bytes, form: Value, decide: Callable[[Question], FormingAnswer]
 ) -> None:
-    """Check the proof of the question in `form`, and send what `decide` answers if it is about the same cluster.
+    """Verify the question in `form` and, if it is about the same cluster, reply with the result of `decide`.
 
     Raises:
         Rejected: The question is malformed, or its proof is wrong.
-        RaftclusterError: The stream has failed.
+        RaftclusterError: The stream failed.
     """
     asked, proof = expect(form, (bytes, bytes))
     exchange = [challenge, certificate_hash(stream.certificate or b""), asked]
@@ -104,9 +108,10 @@ def answer(
 
 
 def token(roster: Roster, name: str, token_id: str, root_hash: bytes) -> Token:
-    """Return the token with this id for the host `name`.
+    """Derive the token with the id `token_id` for the host `name`.
 
-    Both sides derive its secret, and can do so again after a crash. The cluster accepts the token for one key only.
+    Both sides derive its secret from the roster, and can do so again after a crash. The cluster accepts the token for
+    only one key.
     """
     return Token(token_id, roster.digest("token", roster.name, name, token_id)[:16], root_hash)
 

@@ -1,4 +1,4 @@
-"""`Roster`: the cluster's name, its hosts and their secret, read as people write them."""
+"""`Roster`: the cluster's name, its hosts and their shared secret, parsed leniently from user input."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from raftcluster.transport.handshake import ROSTER
 from raftcluster.transport.ports import Address
 
 SECRET_FILE_BYTES: Final = 4 * KIB
-"""The file with the hosts' shared secret may be this large."""
+"""Maximum size of the file that contains the hosts' shared secret."""
 
 
 log = logging.getLogger("raftcluster.forming")
@@ -39,26 +39,26 @@ log = logging.getLogger("raftcluster.forming")
 SECRET_BYTES: Final = 32
 _DIFFERENT_BYTES: Final = 8
 _PLACEHOLDER: Final = re.compile(rb"\{\{.*\}\}|<%.*%>|\A\$\{.*\}\Z|\A\$\(.*\)\Z")
-"""The variables of Jinja, Helm, ERB and the shell."""
+"""Matches an unexpanded Jinja, Helm, ERB or shell variable."""
 _NEW_SECRET: Final = "make one with `openssl rand -hex 32`, and copy it to every host"
 _PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, with commas between them"
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The settings with which a `Service` forms its cluster, and a `Node` admits the listed hosts. Use `read`."""
+    """The settings with which a `Service` forms its cluster and a `Node` admits the listed hosts. Built by `read`."""
 
     name: str
     hosts: dict[str, Address]
-    """The address of each host by its node's name. The first one founds the cluster, and observers come last."""
+    """The address of each host, by node name. The first host founds the cluster, and observers come last."""
     secret: bytes = field(repr=False)
     node: str | None = None
     listen: Address | None = None
     firewall: bool = True
     mail: bool = True
-    """False to found a cluster without mail. A host that joins an existing cluster follows that."""
+    """False to found a cluster without mail. A host that joins an existing cluster adopts that cluster's choice."""
     observers: frozenset[str] = frozenset()
-    """These of the `hosts` join as observers."""
+    """The names of the `hosts` that join as observers."""
 
     @classmethod
     def read(
@@ -73,21 +73,21 @@ class Roster:
         mail: bool = True,
         observers: str | Sequence[str] = (),
     ) -> Self:
-        """Check the settings, read the secret, and return the roster.
+        """Validate the settings, read the secret, and return the roster.
 
         Args:
             name: The name of the cluster.
-            peers: The hosts that vote, each as HOST, HOST:PORT or NAME=HOST:PORT, in a list or in one text with commas.
+            peers: The voting hosts, each as HOST, HOST:PORT or NAME=HOST:PORT, in a list or a comma-separated string.
             secret_file: The file with the secret that all hosts share.
-            node: The name of this host in `peers`. It is needed if neither its host name nor its addresses show it.
+            node: The name of this host in `peers`. Needed only if neither its host name nor its addresses identify it.
             listen: As for `init`.
             firewall: As for `init`.
-            mail: False to found a cluster without mail. Empty hosts found a cluster only if all agree on this.
-            observers: The hosts that join as observers, written like `peers`. Founding does not wait for them.
+            mail: False to found a cluster without mail. Empty hosts found a cluster only if they all agree on this.
+            observers: The hosts that join as observers, in the same format as `peers`. Founding does not wait for them.
 
         Raises:
             Rejected: A setting is malformed.
-            Refusal: The secret's file cannot be read, or the secret is too weak.
+            Refusal: The secret file cannot be read, or the secret is too weak.
         """
         name = name.strip().strip("\"'")
         if not name or not name.isprintable() or len(name.encode()) > limits.NAME_BYTES:
@@ -107,12 +107,12 @@ class Roster:
 
     @property
     def voters(self) -> list[str]:
-        """The names of the hosts that are to vote, in the order of the list."""
+        """The names of the voting hosts, in list order."""
         return [name for name in self.hosts if name not in self.observers]
 
     @property
     def listing(self) -> str:
-        """The hosts in one spelling, in which lists are compared and shown."""
+        """The host list in canonical form, for comparison and display."""
         entries = {
             name: f"{name}=" * (name != host) + sockets.text((host, port)).removesuffix(f":{PORT}")
             for name, (host, port) in self.hosts.items()
@@ -122,31 +122,31 @@ class Roster:
         return f"{voters} with the observers {observers}" if observers else voters
 
     def digest(self, *parts: Value) -> bytes:
-        """Return the HMAC of these parts and the protocol's name."""
+        """Return the HMAC of the protocol's name and `parts`, keyed with the secret."""
         return hmac.digest(self.secret, pack(["raftcluster-forming-v1", *parts]), "sha256")
 
     def check_new_secret(self) -> None:
         """Raise `Refusal` if the secret is too easy to guess for a new cluster.
 
-        A cluster that has such a secret already goes on with a warning, since release 0.2 has accepted it.
+        An existing cluster with such a secret keeps running with a warning, since release 0.2 accepted it.
         """
         if flaw := _flaw(self.secret):
             raise Refusal(f"the secret is too weak: {flaw}", subject="secret-file", remedy=_NEW_SECRET)
 
     @property
     def hello(self) -> dict[str, Value]:
-        """The part of a node's hello by which members see that their settings differ."""
+        """The field of a node's hello that lets members detect that their rosters differ."""
         return {ROSTER: self.digest("hello", self.name, self.listing)}
 
     def addresses(self, name: str) -> list[str]:
-        """Return the IP addresses of the listed host with this name. It waits for the name servers."""
+        """Return the IP addresses of the listed host `name`. May block on a DNS lookup."""
         return addresses_of(self.hosts[name][0], sockets.addresses)
 
     def own_entry(self) -> tuple[str, Address]:
-        """Return this host's name in the list, and the address at which it listens.
+        """Return this host's name in the list, and the address on which it listens.
 
         Raises:
-            Refusal: No entry of the list fits this host, or several do.
+            Refusal: No entry in the list matches this host, or several do.
         """
         here = plain_name(platform.node())
         if self.node:
@@ -171,9 +171,9 @@ class Roster:
         )
 
     def _second_address(self, own: str) -> str:
-        """Return this host's listed address if its connections would leave from another one, and otherwise "".
+        """Return this host's listed address if outgoing connections would use a different one, or else "".
 
-        The others admit only the listed address, and a node's connections leave from where it listens.
+        The other hosts admit only the listed address, and a node connects from the address on which it listens.
         """
         listed = self.addresses(own)
         local = [each for each in listed if sockets.is_local(each) and not is_loopback(each)]
@@ -181,7 +181,7 @@ class Roster:
         sources = {sockets.source(each) for each in others if not is_loopback(each)} - {""}
         if not sources or not sources.isdisjoint(listed):
             return ""
-        return self.hosts[own][0] if len(listed) == 1 else local[0]  # A name follows a later change of the address.
+        return self.hosts[own][0] if len(listed) == 1 else local[0]  # A name survives a later address change.
 
     def _is_local(self, name: str) -> bool:
         if self.listen is None or is_wildcard(self.listen[0]):
@@ -191,8 +191,8 @@ class Roster:
 
 
 def _hosts(given: str | Sequence[str], setting: str, earlier: dict[str, Address]) -> dict[str, Address]:
-    """Return the `earlier` hosts, and after them those that are `given` for the setting `peers` or `observers`."""
-    # Docker's files of variables keep quotes, and a template may write a list as Python or JSON does.
+    """Parse the hosts `given` for the setting `peers` or `observers`, and return them after the `earlier` ones."""
+    # Docker's env files keep quotes, and a template may render a list in Python or JSON syntax.
     text = re.sub(r"""^\s*\[\s*(["'].*["'])\s*]\s*$""", r"\1", ",".join(to_names(given)), flags=re.DOTALL)
     hosts = dict(earlier)
     for entry in re.findall(r"""[^\s,;"']+""", text):
@@ -220,9 +220,10 @@ def _hosts(given: str | Sequence[str], setting: str, earlier: dict[str, Address]
 
 
 def _secret(file: str) -> bytes:
-    """Return the secret in the file.
+    """Read and validate the secret in `file`.
 
-    Text counts without its encoding and white space, which editors and templates change. Other content counts as it is.
+    If the content is text, its encoding and whitespace are ignored, because editors and templates change them. Binary
+    content is used as is.
     """
     try:
         with open_file(file) as opened:
@@ -249,10 +250,10 @@ def _secret(file: str) -> bytes:
 
 
 def _way_to_read(file: str) -> str:
-    """Return what lets this process read a file that it is denied."""
+    """Return advice on how to give this process read access to `file`."""
     try:
         group = grp.getgrgid(os.getegid()).gr_name
-    except KeyError:  # The user of a container often has no entry.
+    except KeyError:  # A container's group often has no entry.
         group = str(os.getegid())
     if os.path.exists(file):
         path = shlex.quote(file)
