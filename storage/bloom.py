@@ -1,7 +1,7 @@
-"""Provides a Bloom filter (Bloom 1970) whose look-ups touch only one place in memory.
+"""A Bloom filter (Bloom 1970) whose lookups touch only one memory location.
 
-Each key sets four bits of one word. The filter uses the bits of Python's `hash` from the 24th on, so it is valid in one
-process only. It needs a hash of 64 bits: with one of 32 it stays correct, but answers "perhaps" for nearly every key.
+Each key sets four bits of one word. The filter uses bits 24 and up of Python's `hash`, so it is only valid within one
+process. It needs a 64-bit hash: with a 32-bit one it is still correct, but answers "maybe" for nearly every key.
 """
 
 from __future__ import annotations
@@ -15,23 +15,26 @@ from raftcluster.native import kernel
 _PATTERNS: Final = tuple(
     1 << (n & 7) | 1 << 8 + (n >> 3 & 7) | 1 << 16 + (n >> 6 & 7) | 1 << 24 + (n >> 9) for n in range(4096)
 )
-"""All words of 32 bits that have one bit set in each byte. A key's hash chooses one of them."""
+"""All 32-bit words that have one bit set in each byte. A key's hash selects one of them."""
 
 
 @kernel
 class BloomFilter:
-    """Remembers a set of keys approximately: it may report a key that is absent, but never misses one.
+    """An approximate set of keys, with false positives but no false negatives.
 
-    One thread adds keys. Any thread may read, and finds the keys that were added before.
+    Only one thread may add keys. Any thread may read, and sees the keys that were added earlier.
     """
 
     def __init__(self, keys: int, bits_per_key: int) -> None:
-        """With `keys` added, about 5 % of absent keys are false positives with 8 bits per key, and 1 % with 16."""
+        """Create an empty filter with a capacity of `keys` keys.
+
+        At that capacity, the false positive rate is about 5% with 8 bits per key, and 1% with 16.
+        """
         words = 1 << ((keys * bits_per_key - 1) // 32).bit_length()
         self._words = array("I", [0]) * words
         self._mask = words - 1
         self.left = keys
-        """The number of new keys that can still be added before false positives become more frequent."""
+        """Remaining capacity: the number of new keys that can be added before the false positive rate degrades."""
 
     def add(self, keys: Iterable[bytes]) -> None:
         words = self._words

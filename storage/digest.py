@@ -1,8 +1,8 @@
-"""Computes a SHA-256 for each range of rows, which shows whether and about where two nodes' tables differ.
+"""SHA-256 digests of row ranges, used to find out whether, and roughly where, two nodes' tables differ.
 
-The keys themselves divide a table: a range ends with each key whose CRC-32 ends in `RANGE_BITS` zero bits, which is one
-in 256. So a different row changes the digest of one range, and a missing or additional row affects two at most. Nodes
-find the few rows that differ by exchanging 50 bytes per 256 rows.
+Range boundaries depend only on the keys: a range ends at each key whose CRC-32 ends in `RANGE_BITS` zero bits, which is
+one key in 256. A changed row therefore changes the digest of one range, and a missing or extra row affects at most two.
+Nodes locate the few rows that differ by exchanging 50 bytes per 256 rows.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _LENGTHS: Final = Struct(">HI")
 
 
 class Range(NamedTuple):
-    """Describes the rows of a table that come after the previous range, up to the key `last`."""
+    """Summary of the rows of a table that follow the previous range, up to and including the key `last`."""
 
     last: bytes | None
     """The last key of the range. It is None for the final range, which every table has and which may be empty."""
@@ -31,7 +31,7 @@ class Range(NamedTuple):
 
 
 class Ranges:
-    """Divides the rows of one table into ranges, and computes their digests. Only one thread at a time may use it."""
+    """Splits the rows of one table into ranges and computes their digests. Not thread-safe."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()

@@ -1,7 +1,7 @@
-"""Creates, opens and locks a node's data directory, and writes its files durably and atomically.
+"""A node's data directory: creation, opening, locking, and durable, atomic file writes.
 
     VERSION        raftcluster-data 2; written last: a directory without it is incomplete
-    LOCK           held with flock by the process that uses the directory, and names it
+    LOCK           held with flock by the process that uses the directory; contains its pid
     node.json      the node's identity
     log/           segments of the replicated log
     tables/        LMDB environment of the state machines
@@ -10,17 +10,17 @@
     machines.json  the state machines that the node ran with; see `raftcluster.lifecycle.machine_record`
     receipts.json  what the members have acknowledged, and which are excluded;
                    see `raftcluster.consensus.rollback_detector`
-    before.json    what existed before, for the destruction of the cluster
+    before.json    what existed before the directory was created; used when the cluster is destroyed
     events.log     see docs/reference/events.md
     web/           the web server's certificate and secret; see docs/cluster/monitoring.md
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
     alarms.json    the announced alarms; see `raftcluster.node.alarms.ledger`
-    failure.json   why the node has last failed; see `raftcluster.lifecycle.last_failure`
-    control.sock   and read.sock, change.sock for groups, for which the directory has mode 0711
+    failure.json   why the node last failed; see `raftcluster.lifecycle.last_failure`
+    control.sock   and read.sock, change.sock for groups, in which case the directory has mode 0711
 
-An extension of the node may have folders beside these.
+Node extensions may add folders of their own.
 
-Directories have mode 0700 and files 0600, because there are private keys among them.
+Directories have mode 0700 and files 0600, because some of the files are private keys.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ VERSION: Final = "raftcluster-data 2"
 EVENTS: Final = "events.log"
 BEFORE: Final = "before.json"
 DESTROYED: Final = "destroyed"
-"""The name of the folder that keeps the records of destroyed clusters. `archive` says where it is."""
+"""Name of the folder for the records of destroyed clusters. `archive` returns its location."""
 
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
 _LEFTOVER_NAMES: Final = {
@@ -62,28 +62,28 @@ _LEFTOVER_NAMES: Final = {
     "read.sock",
     "change.sock",
 }
-"""An interrupted `create` may leave these names, and so may a host that is killed while it waits for its cluster."""
+"""Names that may be left behind by an interrupted `create`, or by a host killed while waiting for its cluster."""
 
 _NODE_FIELDS: Final[dict[str, type]] = {
     **dict.fromkeys(("node_id", "name", "cluster_id", "cluster", "founder", "product"), str),
     **dict.fromkeys(("listen", "advertise"), list),
     "lab": bool,
 }
-"""The fields of every node.json, and their types."""
+"""Required fields of node.json, and their types."""
 _CREATION_REMEDY: Final = (
     "raftcluster init or join; a member that has lost its data joins with a token of raftcluster members replace"
 )
 
 
 class DataDirectory:
-    """Represents an open data directory, which is locked unless it was opened by `look`.
+    """An open data directory. It is locked unless it was opened with `look`.
 
-    As a context manager it closes itself, and raises this library's errors in place of those of the operating system.
-    Any thread may use it, but the caller must order writes of the same file.
+    As a context manager, it closes on exit and translates OS errors into this library's errors. May be used from any
+    thread, but the caller must serialize writes to the same file.
     """
 
     def __init__(self, path: Path, lock: int | None) -> None:
-        """Do not call this directly, but use `create`, `open`, `begin` or `look`."""
+        """Use `create`, `open`, `begin` or `look` instead of calling this directly."""
         self.path = path
         self.log = path / "log"
         self.tables = path / "tables"
@@ -109,10 +109,11 @@ class DataDirectory:
             made = [str(each.absolute()) for each in root.parents if not exists(each)]
             before = {"existed": exists(root), "made": made}
             root.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _check_unused(root)  # Not even the lock file may be written into a directory that has other content.
+            # Check before locking: not even the lock file may go into a directory with other content.
+            _check_unused(root)
             directory = cls(root, _take_lock(root))
             try:
-                _check_unused(root)  # Another process may have created it meanwhile.
+                _check_unused(root)  # Another process may have created it in the meantime.
                 for folder in _FOLDERS:
                     (root / folder).mkdir(mode=0o700, exist_ok=True)
                 if not exists(root / BEFORE):
@@ -139,10 +140,10 @@ class DataDirectory:
 
     @classmethod
     def begin(cls, path: str | os.PathLike[str], unfinished: Callable[[Path], bool]) -> DataDirectory:
-        """Create the directory, or open what an interrupted attempt has left.
+        """Create the directory, or open the one that an interrupted attempt left behind.
 
-        A directory counts as left behind if it is empty, or if `unfinished` returns True for it. That function is
-        called with the lock held. Raises as `create` and `open` do.
+        A directory counts as left behind if it is empty, or if `unfinished` returns True for it. `unfinished` is called
+        with the lock held. Raises the same errors as `create` and `open`.
         """
         root = Path(path)
         with refusals(root):
@@ -159,7 +160,7 @@ class DataDirectory:
 
     @classmethod
     def look(cls, path: str | os.PathLike[str]) -> DataDirectory:
-        """Open an existing directory without locking it, to read files while a node may use it.
+        """Open an existing directory without locking it, in order to read files while a node may be running in it.
 
         Raises `StorageRefusal` if there is no such directory.
         """
@@ -171,13 +172,13 @@ class DataDirectory:
         return cls(root, None)
 
     def add_folders(self, names: Iterable[str]) -> None:
-        """Have a fork of this process close its copies of the open files in these folders, as it does for the log."""
+        """Register more folders whose open files a forked child must close, as it does the log's."""
         prefixes = [f"{self.path.resolve()}/{name}/" for name in names]
         self._closed_in_forks += prefixes
         forks.release_files(prefixes)
 
     def close(self) -> None:
-        """Unlock the directory. A further call does no harm."""
+        """Unlock the directory. Idempotent."""
         if self._lock is not None:
             # Closing is not enough: a process that was forked without Python's knowledge may share the descriptor.
             fcntl.flock(self._lock, fcntl.LOCK_UN)
@@ -199,7 +200,7 @@ class DataDirectory:
         return self.path / "certificates" / str(generation)
 
     def generations(self) -> list[int]:
-        """Return the certificate generations that have a folder, ascending."""
+        """Return the certificate generations that have a folder, in ascending order."""
         parent = self.path / "certificates"
         names = os.listdir(parent) if exists(parent) else []
         return sorted(int(name) for name in names if name.isdecimal())
@@ -207,7 +208,7 @@ class DataDirectory:
     # --- files
 
     def write(self, name: str, data: bytes) -> None:
-        """Write the file `name`, which is a path below the directory, durably and atomically.
+        """Write a file durably and atomically. `name` is its path relative to the data directory.
 
         Missing folders are created. Raises `StorageFull`, `StorageFailed` or `MissingPrivilege`.
         """
@@ -217,7 +218,7 @@ class DataDirectory:
             replace_file(target, data, has_failpoints=True)
 
     def remove(self, name: str) -> None:
-        """Remove the file `name`, durably. Raises as `write` does."""
+        """Durably remove the file `name`. Raises the same errors as `write`."""
         target = self.path / name
         with refusals(target):
             target.unlink()
@@ -233,10 +234,10 @@ class DataDirectory:
         return node
 
     def read_before(self) -> dict[str, Any]:
-        """Return the content of before.json, which says what was there before the directory was created.
+        """Return the contents of before.json, which records what existed before the directory was created.
 
-        Its key "existed" says whether the directory itself did. Its key "made" lists the parents that `create` has
-        made, the deepest first. Raises `StorageFailed` if the file is damaged.
+        "existed" is whether the directory itself already existed. "made" lists the parent directories that `create`
+        created, deepest first. Raises `StorageFailed` if the file is damaged.
         """
         file = self.path / BEFORE
         before = read_object(file)
@@ -250,7 +251,7 @@ class DataDirectory:
         self.write("node.json", (json.dumps(node, indent=2, sort_keys=True) + "\n").encode())
 
     def update_node(self, **fields: Any) -> None:
-        """Change these fields of node.json. Several threads may do so at once."""
+        """Update the given fields of node.json. Thread-safe."""
         with self._updating:
             self.write_node({**self.read_node(), **fields})
 
@@ -262,7 +263,10 @@ class DataDirectory:
 
 
 def check_version(root: Path) -> None:
-    """Raise `StorageRefusal` or `DataVersion` unless `root` is a data directory of this format. Raises `OSError`."""
+    """Raise `StorageRefusal` or `DataVersion` unless `root` is a data directory in the supported format.
+
+    May also raise `OSError`.
+    """
     file = root / "VERSION"
     rewrite = f"if no later version has run here, write it again: {shlex.join(['echo', VERSION])} > "
     rewrite += shlex.quote(str(file))
@@ -283,7 +287,7 @@ def check_version(root: Path) -> None:
 
 
 def _check_unused(root: Path) -> None:
-    """Raise `StorageRefusal` for a directory with other files than those of an interrupted `create`."""
+    """Raise `StorageRefusal` if the directory contains anything but the leftovers of an interrupted `create`."""
     present = own_names(root)
     if "VERSION" in present:
         raise _exists_error(root)
@@ -306,9 +310,9 @@ def _exists_error(root: Path) -> StorageRefusal:
 
 
 def files_below(folder: Path) -> list[Path]:
-    """Return all files below `folder`, except those that belong to the file system itself.
+    """Return all files under `folder`, except those that belong to the file system itself.
 
-    Raises `OSError` for a folder that cannot be listed, which `Path.rglob` would take for an empty one.
+    Raises `OSError` if a folder cannot be listed, whereas `Path.rglob` would treat it as empty.
     """
 
     def on_error(error: OSError) -> None:
@@ -323,7 +327,7 @@ def files_below(folder: Path) -> list[Path]:
 
 
 def open_file(file: str | os.PathLike[str]) -> BinaryIO:
-    """Open a regular file for reading. Raises `OSError`, also for a pipe, which would block."""
+    """Open a regular file for reading. Raises `OSError` on failure, or for a special file such as a blocking pipe."""
     descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     opened = open(descriptor, "rb")  # noqa: SIM115 - The caller closes it.
     if stat.S_ISREG(os.fstat(opened.fileno()).st_mode):
@@ -339,7 +343,7 @@ def read_file(file: Path) -> bytes:
 
 
 def replace_file(target: Path, data: bytes | bytearray, *, has_failpoints: bool = False) -> None:
-    """Write the file `target` durably and atomically, with the mode 0600. Raises `OSError`."""
+    """Write the file `target` durably and atomically, with mode 0600. Raises `OSError`."""
     temporary = target.with_name(f".{target.name}.new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
@@ -400,8 +404,8 @@ def damaged(file: Path, why: str) -> StorageFailed:
 def archive(path: str | os.PathLike[str]) -> Path:
     """Return the folder for the tombstones and events of this data directory's destroyed clusters.
 
-    The folder may not exist. It lies beside the directory, because that is removed with the cluster. If this user may
-    not write there, it lies inside.
+    The folder may not exist. It is next to the data directory, because the data directory is removed along with the
+    cluster. If this user cannot write there, it is inside the data directory instead.
     """
     root = Path(path).absolute()
     beside = root.with_name(f"{root.name}-{DESTROYED}")
@@ -411,7 +415,7 @@ def archive(path: str | os.PathLike[str]) -> Path:
 
 
 def neighbours(path: str | os.PathLike[str]) -> list[Path]:
-    """Return the archives of other data directories beside `path`, without those that other users can write to."""
+    """Return the archives of other data directories next to `path`, skipping any that other users can write to."""
     root = Path(path).absolute()
     try:
         found = [*root.parent.glob(f"*-{DESTROYED}"), *root.parent.glob(f"*/{DESTROYED}")]
@@ -429,7 +433,7 @@ def _is_ours(folder: Path) -> bool:
 
 
 def _take_lock(root: Path) -> int:
-    """Lock the directory and return the lock's descriptor. Raises `StorageRefusal` with the process that holds it."""
+    """Lock the directory and return the lock's descriptor. If it is in use, raise `StorageRefusal` naming the pid."""
     descriptor = os.open(root / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -450,7 +454,7 @@ def _take_lock(root: Path) -> int:
 
 
 def sync_directory(folder: Path) -> None:
-    """Make created, renamed and removed files of `folder` durable. Raises `OSError`."""
+    """Fsync `folder`, so that file creations, renames and removals in it are durable. Raises `OSError`."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

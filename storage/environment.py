@@ -1,14 +1,13 @@
-"""Opens LMDB environments, and translates LMDB's errors. This is the only module that imports `lmdb`.
+"""A wrapper for LMDB environments that translates LMDB's errors. This is the only module that imports `lmdb`.
 
-* `StorageFull` means that the transaction was aborted, and that trying again later is safe. It stands for a full map,
-  for no space or quota left, and for a file system with less than `DISK_RESERVE_BYTES`, unless the file has free pages
-  for the transaction. The reserve is needed because LMDB reports a write that the last free bytes cut short as EIO,
-  like a broken disk.
-* `StorageFailed` stands for any other error of a write. The content of the disk is unknown from then on, and callers
-  write nothing more.
-* `Rejected` means that LMDB cannot store such a key or table. Only a received snapshot can have one.
+* `StorageFull` means that the transaction was aborted and can safely be retried later. It is raised if the map is full,
+  if disk space or quota is exhausted, or if the file system has less than `DISK_RESERVE_BYTES` free and the file lacks
+  free pages for the transaction. The reserve is needed because LMDB reports a short write on a nearly full disk as EIO,
+  just like a broken disk.
+* `StorageFailed` covers any other write error. The contents of the disk are then unknown, and callers stop writing.
+* `Rejected` means that LMDB cannot store a key or table. Only a received snapshot can contain such a key or table.
 
-A transaction is durable when it ends: LMDB writes the pages, calls fdatasync, and writes the root page with O_DSYNC.
+A transaction is durable once it commits: LMDB writes the pages, calls fdatasync, and writes the root page with O_DSYNC.
 """
 
 from __future__ import annotations
@@ -44,34 +43,34 @@ DATA: Final = "data.mdb"
 LOCK: Final = "lock.mdb"
 DRAFT_PREFIX: Final = "draft-"
 SPARE_PAGE_BYTES: Final = 1 * limits.MIB
-"""A file has room while its free pages exceed this size. Those that were freed last cannot be reused yet."""
+"""A file has room if its free pages exceed this size. The margin covers recently freed pages, not yet reusable."""
 
 _draft_numbers: Final = count(1)
-"""Each draft gets another name, because py-lmdb refuses to open a name twice, even after the file was renamed."""
+"""Source of unique draft names. py-lmdb refuses to open the same name twice, even after the file was renamed."""
 _CORRUPT: Final = (lmdb.InvalidError, lmdb.CorruptedError, lmdb.VersionMismatchError, lmdb.PageNotFoundError)
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 _UNSUITABLE: Final = (lmdb.BadValsizeError, lmdb.DbsFullError)
 _FORMAT: Final[dict[str, Any]] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-"""New files have the format of LMDB 0.9, which every py-lmdb reads.
+"""Options that create new files in the LMDB 0.9 format, which every py-lmdb version can read.
 
-From py-lmdb 3 on, the default format depends on the environment.
+Since py-lmdb 3, the default format depends on the environment.
 """
 
 
 def database_names(transaction: Transaction) -> list[str]:
-    """Return the names of the databases that `transaction` sees. LMDB 1.0 stores them with a final NUL."""
+    """Return the names of the databases visible to `transaction`. LMDB 1.0 stores them with a trailing NUL."""
     return [key.removesuffix(b"\0").decode() for key in transaction.cursor().iternext(keys=True, values=False)]
 
 
 def remove_drafts(path: Path) -> None:
-    """Remove the files of the drafts in `path` that were not published."""
+    """Remove the files of unpublished drafts in `path`."""
     for file in path.glob(f"{DRAFT_PREFIX}*"):
-        with suppress(OSError):  # A disk that refuses this will also refuse the next write, which reports it.
+        with suppress(OSError):  # If this fails, the next write will fail too and report the problem.
             file.unlink()
 
 
 def _address_space() -> int:
-    """Return the limit of this process's address space in bytes, or 0 if it has none."""
+    """Return this process's address space limit in bytes, or 0 if it is unlimited."""
     return max(0, resource.getrlimit(resource.RLIMIT_AS)[0])
 
 
@@ -81,7 +80,7 @@ def _file_bytes(env: lmdb.Environment) -> int:
 
 
 class Usage(NamedTuple):
-    """Says how far an environment has been written."""
+    """How much has been written to an environment."""
 
     commits: int
     """The number of transactions that have changed the file."""
@@ -90,26 +89,26 @@ class Usage(NamedTuple):
 
 
 class Environment:
-    """Wraps an LMDB environment in a directory of its own.
+    """An LMDB environment in its own directory.
 
-    One thread writes, and any may read. `close` ends all transactions, so it may be called only while no
-    other thread is in a call.
+    One thread writes, and any thread may read. `close` ends all transactions, so it may only be called while no other
+    thread is in a call.
     """
 
     def __init__(self, path: Path, map_bytes: int, *, read_ahead: bool = True, is_draft: bool = False) -> None:
         """Open the environment at `path`, or create it.
 
-        A *draft* is an empty environment beside the one at `path`, whose place it takes with `publish`.
+        A *draft* is an empty environment next to the one at `path`, which it replaces on `publish`.
 
-        Raises `StorageFailed` if it is damaged, `StorageFull` if even an empty one does not fit, and `MissingPrivilege`
-        if this user may not use it.
+        Raises `StorageFailed` if the environment is damaged, `StorageFull` if even an empty one does not fit, and
+        `MissingPrivilege` if this user may not use it.
         """
         self.path = path
         self.is_closed = False
         self.on_write: Callable[[Environment], None] = lambda env: None
-        """The thread that writes calls this before each transaction."""
+        """Called on the writing thread before each write transaction."""
         self.on_full: Callable[[Environment], None] = lambda env: None
-        """The thread that writes calls this after a transaction for which the file could not grow."""
+        """Called on the writing thread after a transaction fails because the file could not grow."""
         self._has_kernel_read_ahead = read_ahead
         self._data_file = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:
@@ -129,9 +128,9 @@ class Environment:
 
     @contextmanager
     def write(self, *, reserve: bool = True) -> Iterator[Transaction]:
-        """Yield a write transaction, which is durable when the block ends and aborted when the block raises.
+        """Yield a write transaction that commits durably when the block exits, or aborts if the block raises.
 
-        With `reserve=False` it may use the disk reserve, which is meant for transactions that free space.
+        With `reserve=False` the transaction may use the disk reserve. This is meant for transactions that free space.
         """
         needs_free_pages = reserve and not disk.has_space(self.path)
         try:
@@ -141,7 +140,7 @@ class Environment:
                 if needs_free_pages:
                     self._check_free_pages(transaction)
                 yield transaction
-                if needs_free_pages:  # Only now is it known how many pages the transaction adds.
+                if needs_free_pages:  # Only now do we know how many pages the transaction adds.
                     self._check_free_pages(transaction)
         except lmdb.Error as error:
             refusal = self.refusal(error)
@@ -150,7 +149,7 @@ class Environment:
             raise refusal from error
 
     def _check_free_pages(self, transaction: Transaction) -> None:
-        """Raise `StorageFull` unless the databases, as `transaction` has them, leave room in the present file."""
+        """Raise `StorageFull` unless the databases, as `transaction` sees them, leave room in the current file."""
         free_page_bytes = self.usage().file_bytes
         for name in database_names(transaction):
             stat = transaction.stat(self.database(name, transaction))
@@ -159,17 +158,17 @@ class Environment:
             raise disk.full(self.path, "the file system is nearly full")
 
     def usage(self) -> Usage:
-        """Return the usage as of the last commit. Any thread may call this."""
+        """Return the usage as of the last commit. May be called from any thread."""
         return Usage(self._env.info()["last_txnid"], _file_bytes(self._env))
 
     def room_to_grow(self) -> int:
-        """Return by how many bytes the file can grow before it reaches the disk reserve or the end of its map."""
+        """Return how many bytes the file can grow by before it reaches the disk reserve or the end of its map."""
         on_disk = disk.free_bytes(self.path) - limits.DISK_RESERVE_BYTES
         in_map: int = self._env.info()["map_size"] - _file_bytes(self._env)
         return max(0, min(on_disk, in_map))
 
     def read(self) -> Transaction:
-        """Begin a read transaction on the newest durable state.
+        """Begin a read transaction on the latest durable state.
 
         The caller must abort the transaction. Only one thread at a time may use it.
         """
@@ -185,9 +184,9 @@ class Environment:
             raise self.refusal(error) from error
 
     def database(self, name: str, transaction: Transaction | None = None) -> Database:
-        """Return the handle of a named database, which is created if it is absent.
+        """Return the handle of a named database, creating the database if necessary.
 
-        The handle is void if `transaction` is aborted. Runs on the thread that writes.
+        The handle becomes invalid if `transaction` is aborted. Runs on the writing thread.
         """
         try:
             return self._env.open_db(name.encode(), txn=transaction)
@@ -200,9 +199,9 @@ class Environment:
             return database_names(transaction)
 
     def publish(self) -> None:
-        """Let this draft replace the files of the environment at `path`, at once and durably. Both stay open.
+        """Atomically and durably replace the files of the environment at `path` with this draft. Both stay open.
 
-        LMDB resets its lock file when no process has it open, so a crash between the two renames does no harm.
+        LMDB resets its lock file when no process has it open, so a crash between the two renames is harmless.
         """
         try:
             os.replace(f"{self._data_file}-lock", self.path / LOCK)
@@ -212,7 +211,7 @@ class Environment:
             raise disk.failed(self.path, f"replacing the files in {self.path} failed: {error.strerror}") from error
 
     def close(self) -> None:
-        """Close the environment. A further call does no harm."""
+        """Close the environment. Idempotent."""
         self.is_closed = True
         self.read_ahead.close()
         self._env.close()
@@ -243,24 +242,24 @@ class Environment:
         return env
 
     def refusal(self, error: lmdb.Error) -> RaftclusterError:
-        """Return this library's error for an error of LMDB. The module's docstring says what each one means."""
+        """Translate an LMDB error into one of this library's errors. See the module docstring for their meanings."""
         return _refusal(self.path, error)
 
 
 def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Return the rows with these keys from an environment that is not open. This creates and locks nothing.
+    """Read the rows with the given keys from an environment that is not open, without creating or locking anything.
 
-    An environment or a database that does not exist has no rows. Raises `OSError`, and as `Environment` does.
+    A missing environment or database is treated as empty. Raises `OSError`, or the same errors as `Environment`.
     """
     file = path / DATA
     _check_regular(file)
     if not exists(file) or not file.stat().st_size:
         return {}
-    # Without keys, LMDB reads no page of the database, which may then be large.
+    # With no keys, LMDB reads none of the database's pages, so skip checking them: there may be many.
     if damage := find_damage(file, database if keys else None):
         raise disk.corrupt(path, f"{DATA} is damaged: {damage}")
     try:
-        # LMDB enlarges a map that is too small to the size of the data.
+        # If the map is too small, LMDB enlarges it to the size of the data.
         with lmdb.open(str(path), map_size=limits.MIB, readonly=True, lock=False, readahead=False, max_dbs=1) as env:
             if (length := file.stat().st_size) < _file_bytes(env):
                 verdict = is_truncated(file)
@@ -278,15 +277,15 @@ def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]
 
 
 def _check_regular(file: Path) -> None:
-    """Raise `StorageFailed` for a data file that is no regular file. LMDB would block on a pipe."""
+    """Raise `StorageFailed` if the data file is not a regular file. LMDB would block on a pipe."""
     if os.path.exists(file) and not os.path.isfile(file):
         raise disk.corrupt(file.parent, f"{DATA} is no regular file")
 
 
 def _extend_short_file(file: Path, env: lmdb.Environment) -> None:
-    """Extend a file that lacks its last pages with zeros, which LMDB recognises as corrupt if it reads them.
+    """Pad a file that lacks its last pages with zeros, which LMDB recognizes as corrupt if it reads them.
 
-    Reading the map beyond the end of the file would raise SIGBUS. `is_truncated` says why a healthy file may be short.
+    Reading the map past the end of the file would raise SIGBUS. See `is_truncated` for why a healthy file may be short.
     """
     size = _file_bytes(env)
     if file.stat().st_size < size:

@@ -1,8 +1,8 @@
-"""Gives each table a Bloom filter of its keys, so that looking for an absent key needs no read from the disk.
+"""Per-table Bloom filters, so that looking up an absent key does not need a disk read.
 
-A filter is only in memory. Filling it reads all keys of its table, which takes a minute or more on a slow disk, so the
-checkpoint thread does that in small slices between its other work. Removed keys stay in a filter. When it is full, it
-serves on until a new one is complete.
+Filters exist only in memory. Building one means reading every key of its table, which takes a minute or more on a slow
+disk, so the checkpoint thread does it in small slices between its other work. Removed keys stay in a filter. A full
+filter stays in use until its replacement is complete.
 """
 
 from __future__ import annotations
@@ -23,38 +23,38 @@ if TYPE_CHECKING:
     from raftcluster.storage.environment import Transaction
 
 MAX_KEYS: Final = 32_000_000
-"""The largest filter has room for this many keys, and takes 32 MiB."""
+"""Capacity of the largest filter, which takes 32 MiB."""
 MAX_ROWS: Final = 28_000_000
-"""A table with more rows gets no filter, because that would soon be full again."""
+"""Maximum number of rows in a table that gets a filter. With more, a new filter would soon be full again."""
 BITS_PER_KEY: Final = 8
 SLICE_SECONDS: Final = 0.005
-"""A slice ends once it has taken this long."""
+"""Time budget for one slice."""
 PART_KEYS: Final = 512
-"""A slice looks at the clock after this many keys."""
+"""Number of keys that a slice reads between checks of the clock."""
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
 class _Draft:
-    """A filter that is not complete yet."""
+    """A filter that is still being built."""
 
     table: str
     filter: BloomFilter
     unread: list[str]
-    """These databases are still to be read. The table comes after its runs, because sweeps move keys into it."""
+    """Databases that remain to be read. The table comes after its runs, because sweeps move keys into it."""
     next_key: bytes = b"\0"
-    """The reading of the first of them goes on at this key."""
+    """Key at which to resume reading `unread[0]`."""
 
 
 class FilterBuilder:
-    """Fills one filter at a time, and keeps the complete ones up to date. Runs on the checkpoint thread."""
+    """Builds one filter at a time, and keeps the finished ones up to date. Runs on the checkpoint thread."""
 
     def __init__(self, state: StoreState, bounds: runs.RunBounds) -> None:
         self._bounds = bounds
         self._draft: _Draft | None = None
+        # Tables that may need a new filter.
         self._candidates = {name for name in state.handles if name != CHECKPOINT and runs.MARK not in name}
-        """These tables may need a new filter."""
         self._unreadable: set[str] = set()
 
     @property
@@ -62,7 +62,7 @@ class FilterBuilder:
         return self._draft is not None or bool(self._candidates)
 
     def add(self, state: StoreState, table: str, keys: Iterable[bytes]) -> None:
-        """Add the keys that a unit changes in `table`. This must precede the unit's commit."""
+        """Add the keys that a unit changes in `table`. Must be called before the unit is committed."""
         complete = state.filters.get(table)
         if complete is not None:
             complete.add(keys)
@@ -72,7 +72,7 @@ class FilterBuilder:
             self._candidates.add(table)
 
     def read_slice(self, state: StoreState) -> dict[str, BloomFilter]:
-        """Read some more keys. If that completes a filter, return it under the name of its table."""
+        """Read the next slice of keys. If that completes a filter, return it, keyed by the name of its table."""
         with state.env.reading() as transaction:
             while self._draft is None and self._candidates:
                 self._draft = self._begin(transaction, state, self._candidates.pop())
@@ -98,7 +98,7 @@ class FilterBuilder:
         if not self._bounds.burst_keys <= rows <= MAX_ROWS:
             return None
         room = rows + rows // 2
-        if table_runs:  # Such a table may be growing fast.
+        if table_runs:  # A table with runs may be growing fast.
             room += 2 * self._bounds.generation_keys(rows)
         return _Draft(table, BloomFilter(min(room, MAX_KEYS), BITS_PER_KEY), databases)
 

@@ -1,7 +1,8 @@
-"""Keeps the records that a host's former cluster had of its files, such as the envelopes of held mail.
+"""Preserves the records that a host's former cluster kept about its files, such as the envelopes of held mail.
 
-A host that rejoins another cluster keeps its files, but that cluster may have no record of the latest ones. So `rejoin`
-saves the rows of each `RecordedFiles.table` with the old data, in a form that can be read without the old tables.
+A host that rejoins another cluster keeps its files, but that cluster may have no record of the latest ones. `rejoin`
+therefore saves the rows of each `RecordedFiles.table` alongside the old data, in a format that can be read without the
+old tables.
 """
 
 from __future__ import annotations
@@ -17,15 +18,15 @@ from raftcluster.storage.directory import DataDirectory, refusals
 log = logging.getLogger(__name__)
 
 FORMER: Final = "former"
-"""This folder of the data directory has a folder with the old data of each member that `rejoin` has replaced."""
+"""Folder in the data directory with a subfolder of old data for each member that `rejoin` has replaced."""
 _SUFFIX: Final = ".records"
-"""A file with this ending has a line for each row: its key and its value in hexadecimal."""
+"""Suffix of a records file, which has one line per row: the key and the value in hexadecimal."""
 
 
 def save_records(directory: DataDirectory, node_id: str, table: str, rows: Iterable[tuple[bytes, bytes]]) -> None:
-    """Save the rows of a table durably with the old data of the member `node_id`. Raises the storage's errors."""
+    """Durably save a table's rows alongside the old data of member `node_id`. Raises the usual storage errors."""
     name = f"{FORMER}/{node_id}/{table}{_SUFFIX}"
-    directory.write(name, b"")  # This makes the folders, and gives the file its mode.
+    directory.write(name, b"")  # Creates the folders and sets the file's mode.
     with refusals(directory.path / name), (directory.path / name).open("w") as file:
         file.writelines(f"{key.hex()} {value.hex()}\n" for key, value in rows)
         file.flush()

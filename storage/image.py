@@ -1,8 +1,8 @@
-"""Shows the tables as they were at one log index, so that another thread can read them while the node goes on.
+"""A point-in-time view of the tables at one log index, which another thread can read while the node keeps running.
 
-An image is a snapshot of the store, together with the changes that were not checkpointed when it was taken. The store
-may then be ahead of its reader, by a unit that is durable but not released yet. That does no harm, because applying the
-same changes again gives the same tables.
+An image is a snapshot of the store plus the changes that were not yet checkpointed when it was taken. The snapshot may
+be ahead of the store's reader by one unit that is durable but not yet released. This is harmless, because applying the
+same changes again is idempotent.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from raftcluster.storage.ports import Changes, Chunk, Row, Snapshot
 from raftcluster.storage.view import take_rows
 
 PIECE_ROWS: Final = 64
-"""Changed rows that come after a table's last stored key are yielded in chunks of at most this many."""
+"""Maximum chunk size for the changed rows that sort after a table's last stored key."""
 
 
 class Image:
-    """Holds the tables at one log index. `Overlay.image` creates it. Only one thread at a time may use it."""
+    """The tables as of one log index, as created by `Overlay.image`. Only one thread at a time may use it."""
 
     def __init__(self, index: int, snapshot: Snapshot | None, layers: Mapping[str, Sequence[Changes]]) -> None:
-        """`layers` maps each table to its sets of changes, of which later ones override earlier ones.
+        """Combine `snapshot` with `layers`, which maps each table to its change sets. Later sets override earlier ones.
 
-        The changes must not be modified any more.
+        The change sets must not be modified afterward.
         """
         self.index = index
         """The log index that the tables have reached."""
         self.read: Counter[str] = Counter()
-        """Maps each table to the number of rows that have been read from the snapshot."""
+        """Number of rows read from the snapshot so far, by table."""
         self._snapshot = snapshot
         self._layers = layers
 
     @property
     def counts(self) -> Mapping[str, int]:
-        """Maps each table that the store can count to the number of its rows in the snapshot."""
+        """Number of rows in the snapshot, for each table that the store can count."""
         return {} if self._snapshot is None else self._snapshot.counts
 
     def close(self) -> None:
-        """Release the snapshot. A further call does no harm."""
+        """Release the snapshot. Idempotent."""
         if self._snapshot is not None:
             self._snapshot.chunks.close()
 
@@ -65,7 +65,7 @@ class Image:
             yield from self._table_chunks(table, (), changes[table])
 
     def to_snapshot(self, anchor: bytes) -> Snapshot:
-        """Return the snapshot that a checkpoint with this `anchor` would give. It takes the place of the image."""
+        """Convert the image into the snapshot that a checkpoint with this `anchor` would produce."""
         if self._snapshot is not None and self._snapshot.index > self.index:  # The leader's tables have just arrived.
             return self._snapshot
         return Snapshot(self.index, anchor, {}, self._snapshot_chunks())

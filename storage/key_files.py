@@ -1,12 +1,13 @@
-"""Keeps the keys of each finished run in a small file, so that a node starts without reading its runs.
+"""Caches the keys of each finished run in a small file, so that a node can start without reading its runs.
 
-A node needs the keys of all runs for their indexes before it can look up a row. The runs of a large table take hundreds
-of megabytes, and their keys a tenth of that.
+Before a node can look up a row, it needs the keys of all runs to build their indexes. The runs of a large table take
+hundreds of megabytes, and their keys a tenth of that.
 
     tables/machine.table@N.keys             the keys of that run, as a msgpack array
-    checkpoint "keys machine.table@N"       a digest of that file, and of what identifies the run
+    checkpoint "keys machine.table@N"       a digest of that file and of the run's identity
 
-These files are only a cache, and are not synced. If one is missing or does not match its digest, the run is read.
+These files are only a cache and are not fsynced. If one is missing or does not match its digest, the run itself is
+read.
 """
 
 from __future__ import annotations
@@ -28,20 +29,20 @@ if TYPE_CHECKING:
 
 SUFFIX: Final = ".keys"
 WRITE_INTERVAL: Final = 2.0
-"""At most one file is written in this time, so that a flood of changes does not pay for all of its short-lived runs."""
+"""Minimum seconds between file writes, so that a burst of changes does not write a file for every short-lived run."""
 
 
 class KeyFiles:
-    """Reads and writes the key files in one folder. After the start, only the checkpoint thread uses it."""
+    """Reads and writes the key files in one folder. After startup, only the checkpoint thread uses it."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+        # Runs that have a valid file, or whose file could not be written.
         self._done: set[str] = set()
-        """These runs have a valid file, or writing it has failed."""
         self._due_at = 0.0
 
     def read(self, transaction: Transaction, state: StoreState, generation: RunGeneration, run: str) -> Iterable[bytes]:
-        """Return the keys of a run, from its file if that is valid."""
+        """Return the keys of a run, from its key file if the file is valid."""
         with suppress(OSError):
             content = self._path(run).read_bytes()
             stored = transaction.get(_digest_key(run), None, state.handles[CHECKPOINT])
@@ -52,7 +53,7 @@ class KeyFiles:
         return _read_run(transaction, state, run)
 
     def write_next(self, state: StoreState, now: float) -> None:
-        """Write the file of one finished run that has none, if one is due. The last run of a generation may grow."""
+        """If a write is due, write one missing key file. Skip the last run of each generation, which may still grow."""
         if now < self._due_at:
             return
         self._due_at = now + WRITE_INTERVAL
@@ -66,7 +67,7 @@ class KeyFiles:
                         return
 
     def remove_others(self, state: StoreState) -> None:
-        """Remove all files but the valid ones of the runs in `state`."""
+        """Remove all key files except the valid ones for the runs in `state`."""
         self._done &= {run for found in state.generations.values() for each in found for run in each.runs}
         with suppress(OSError):
             for file in self._folder.glob(f"*{SUFFIX}"):
@@ -87,7 +88,7 @@ class KeyFiles:
 
 
 def forget_run(transaction: Transaction, state: StoreState, run: str) -> None:
-    """Make the file of a run invalid, in the transaction that empties the run."""
+    """Invalidate a run's key file, as part of the transaction that empties the run."""
     transaction.delete(_digest_key(run), db=state.handles[CHECKPOINT])
 
 
@@ -100,10 +101,10 @@ def _digest_key(run: str) -> bytes:
 
 
 def _digest(transaction: Transaction, state: StoreState, generation: RunGeneration, run: str, content: bytes) -> bytes:
-    """Return the digest of a file, which also covers the generation and LMDB's description of the run.
+    """Return the digest of a key file, which also covers the generation and LMDB's metadata for the run.
 
-    That description has the run's root page and its numbers of rows and pages. Releases before 0.5 use a run again
-    without removing its digest, which then no longer matches.
+    The metadata includes the run's root page and its row and page counts. Releases before 0.5 reuse a run without
+    removing its digest, which then no longer matches.
     """
     facts = [generation.number, transaction.stat(state.handles[run])["entries"], transaction.get(run.encode())]
     return hashlib.sha256(codec.pack(facts) + content).digest()

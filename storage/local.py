@@ -1,4 +1,4 @@
-"""Stores the values that belong to this node alone. They are never in the log, a snapshot or a backup."""
+"""Storage for node-local values, which never appear in the log, a snapshot or a backup."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ VALUES: Final = "values"
 class LocalStore:
     """A durable key-value store. Each write is durable when its call returns. The environment is opened on first use.
 
-    Any thread may use it, and calls are serialized. Every method may raise `StorageFull`, `StorageFailed` or
-    `MissingPrivilege`, and raises `Unavailable` once the store is closed.
+    Thread-safe: calls are serialized. Every method may raise `StorageFull`, `StorageFailed` or `MissingPrivilege`, and
+    raises `Unavailable` once the store is closed.
     """
 
     def __init__(self, path: Path) -> None:
@@ -34,7 +34,7 @@ class LocalStore:
 
     @property
     def begun(self) -> bool:
-        """Return False if nothing was ever stored."""
+        """Whether the store has ever been opened. If False, nothing was ever stored."""
         return self._opened is not None or exists(self._path / "data.mdb")
 
     def get(self, key: bytes) -> bytes | None:
@@ -54,11 +54,11 @@ class LocalStore:
                 return list(takewhile(lambda key: key.startswith(prefix), keys))
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set `key`."""
+        """Set `key` to `value`."""
         self.write({key: value})
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Write `rows` in one transaction. The value None removes its key."""
+        """Write `rows` in one transaction. A value of None deletes the key."""
         with self._lock:
             environment, values = self._open()
             with environment.write() as transaction:
@@ -76,7 +76,7 @@ class LocalStore:
                 return transaction.delete(key, db=values)
 
     def close(self) -> None:
-        """Close the store for good. A further call does no harm."""
+        """Close the store permanently. Idempotent."""
         with self._lock:
             self._closed = True
             if self._opened is not None:

@@ -1,14 +1,14 @@
-"""Stores the replicated log in files. One thread writes all waiting records in one synchronous write (group commit).
+"""File storage for the replicated log. One thread writes all pending records in one synchronous write (group commit).
 
-    0000000000000001.segment    named by the number of its first frame, in hexadecimal; the last one is written to
-    next                        the next segment, while it is filled with zeros; opening the log removes it
+    0000000000000001.segment    named by the number of its first frame, in hexadecimal; writes go to the last one
+    next                        the next segment, while it is being zero-filled; removed when the log is opened
 
-The format is in `segment.py`. A write into blocks that exist already changes no metadata of the file system. So it
-costs one flush of the disk, where a copy-on-write tree needs two flushes and ten times the bytes. Therefore a thread of
-its own fills segments with zeros ahead of time.
+The format is described in `segment.py`. Overwriting existing blocks changes no file system metadata, so it costs one
+disk flush, whereas a copy-on-write tree needs two flushes and ten times the bytes. A separate thread therefore
+preallocates segments by filling them with zeros.
 
 **Full disk.** Records stay queued in order and are retried until there is space. Records that shorten the log may use
-all of the disk reserve and exceed `most_bytes`, or a full log could never be shortened.
+the whole disk reserve and exceed `most_bytes`; otherwise a full log could never be shortened.
 
 **Failed disk.** No further ticket becomes durable, and queued records are dropped.
 """
@@ -38,15 +38,15 @@ from raftcluster.storage.ports import Health, LogImage, Record
 from raftcluster.storage.segment import Damage, LogState, Replay, SegmentPosition
 
 RETRY_SECONDS: Final = 0.1
-"""While the disk is full, a write is tried again at this interval."""
+"""Interval between write retries while the disk is full."""
 MANY_SEGMENTS: Final = 16
-"""With more segments than this, each new one is longer than the last. A reader of the log opens all at once."""
+"""Segment count above which each new segment is larger than the last, since a log reader opens them all together."""
 SUFFIX: Final = ".segment"
 NEXT: Final = "next"
 
 _SEGMENT_NAME: Final = re.compile(r"[0-9a-f]{16}\.segment")
 _FREEING_KINDS: Final = {"cut", "reset"}
-"""After a record of one of these kinds, old segments may be removed."""
+"""Record kinds after which old segments may be removed."""
 _ZEROS: Final = bytes(256 * limits.KIB)
 
 logger = logging.getLogger(__name__)
@@ -60,24 +60,24 @@ class _Segment:
     length: int
     """The size of the file."""
     last: int = 0
-    """The greatest index of an entry that was appended in it."""
+    """The highest index of any entry appended to this segment."""
 
 
 @dataclass(slots=True)
 class StoredLog:
-    """What the files of a log hold, up to the first damage."""
+    """The contents of a log's files, up to the first corruption."""
 
     path: Path
     image: LogImage = field(default_factory=lambda: LogImage([], 0, None, 0))
     state: LogState = field(default_factory=LogState)
     segments: list[_Segment] = field(default_factory=list)
     end: SegmentPosition = field(default_factory=lambda: SegmentPosition(0, 1))
-    """The last complete frame ends at this position in the last segment."""
+    """Position in the last segment at which the last complete frame ends."""
     last_frame: bytes = b""
     torn_bytes: int = 0
-    """An unfinished write of this length follows the last frame."""
+    """Length of the unfinished write that follows the last frame, if any."""
     damage: str = ""
-    """This says why the rest cannot be read. It is empty for an intact log."""
+    """Why the rest of the log is unreadable, or empty if the log is intact."""
 
     @property
     def frames(self) -> int:
@@ -85,7 +85,7 @@ class StoredLog:
         return self.end.sequence - 1
 
     def check(self, frames: int = 0) -> None:
-        """Raise `StorageFailed` if the log is damaged, or has fewer than `frames` frames, which were durable once."""
+        """Raise `StorageFailed` if the log is damaged or has fewer than the `frames` that were once durable."""
         if self.damage:
             raise disk.corrupt(self.path, self.damage)
         if self.frames < frames:
@@ -93,12 +93,12 @@ class StoredLog:
 
 
 def segment_files(path: Path) -> list[Path]:
-    """Return the segments of the log in `path`, the oldest first. Raises `OSError`, which `glob` would hide."""
+    """Return the log's segment files in `path`, oldest first. Raises `OSError`, which `glob` would swallow."""
     return sorted(each for each in path.iterdir() if each.suffix == SUFFIX) if exists(path) else []
 
 
 def read_log(path: Path) -> StoredLog:
-    """Read the log in `path` without changing it. A log that does not exist is empty. Raises `OSError`."""
+    """Read the log in `path` without modifying it. A missing log is treated as empty. Raises `OSError`."""
     stored = StoredLog(path)
     replay = Replay()
     files = segment_files(path)
@@ -125,16 +125,16 @@ def read_log(path: Path) -> StoredLog:
 
 
 class LogStore:
-    """Implements `ports.Log`, where the methods are documented, in the directory `path`.
+    """An implementation of `ports.Log` in the directory `path`. The methods are documented on the protocol.
 
     `on_durable` is called for a ticket before `block` returns that ticket.
     """
 
     def __init__(self, path: Path, *, most_bytes: int = limits.LOG_BYTES, stored: StoredLog | None = None) -> None:
-        """Open the log at `path`, or create it. A caller that has just read it passes it as `stored`.
+        """Open the log at `path`, or create it. A caller that has just read the log passes the result as `stored`.
 
-        Raises `StorageFailed` for a damaged log, `StorageFull` if its first segment does not fit, `MissingPrivilege` if
-        this user may not write it, and `Refusal` in a process without real threads.
+        Raises `StorageFailed` if the log is damaged, `StorageFull` if its first segment does not fit,
+        `MissingPrivilege` if this user may not write to it, and `Refusal` in a process without real threads.
         """
         _check_threads()
         self.health: Health = "ok"
@@ -144,38 +144,33 @@ class LogStore:
         self._most_bytes = most_bytes
         self._ticket = 0
         self._durable = 0
+        # The error behind a health of "full" or "failed".
         self._refused: RaftclusterError | None = None
-        """The reason for the health "full" or "failed"."""
+        # Wakes the threads in `block` when a ticket becomes durable or the health changes.
         self._changed = threading.Condition()
-        """Wakes the threads in `block` when a ticket becomes durable or the health changes."""
+        # Number of threads waiting in `block`.
         self._blocked_threads = 0
-        """The number of threads that wait in `block`."""
         self._queue: SimpleQueue[tuple[int, Sequence[Record]] | None] = SimpleQueue()
         self._closed = False
         self._closing = threading.Event()
+        # Oldest first; frames are written to the last one. Once the log is open, the list is only ever replaced as a
+        # whole, under `_segments_lock`.
         self._segments: list[_Segment] = []
-        """The segments, the oldest first. Frames are written to the last one.
-
-        Once the log is open, the list is replaced as a whole, while `_segments_lock` is held.
-        """
+        # Where the next frame goes in the last segment. Everything before it is durable. Only changed under
+        # `_segments_lock`.
         self._place = SegmentPosition(0, 1)
-        """The next frame goes to this position in the last segment, and everything before it is durable.
-
-        It is changed only while `_segments_lock` is held.
-        """
+        # Held while a reader opens the files, and while the writer changes `_segments` or `_place`.
         self._segments_lock = threading.Lock()
-        """This lock is held while a reader opens the files, and while the writer changes `_segments` or `_place`."""
+        # State of the log after all durable records. Only the writer thread uses it.
         self._state = LogState()
-        """The state of the log after all durable records. Only the writer thread uses it."""
         self._file = -1
+        # Length of a frame that may have been partly written to a full disk. It must be erased before the next write.
         self._torn_bytes = 0
-        """The length of a frame that a full disk may have taken in part. It must be erased before the next write."""
         self._segment_begun_at = time.monotonic()
-        """The time at which the last segment was begun, by the monotonic clock."""
+        # The thread that zero-fills the next segment.
         self._ahead: threading.Thread | None = None
-        """The thread that fills the next segment with zeros."""
+        # The next segment, once it is zero-filled. It gets its name and number when it is put to use.
         self._next_segment: _Segment | None = None
-        """The next segment, once it is filled. It gets its name and number when it is used."""
         try:
             if not exists(path):
                 path.mkdir(mode=0o700)
@@ -202,7 +197,7 @@ class LogStore:
 
     @property
     def written(self) -> int:
-        """The number of frames that have become durable since the log was created. Any thread may read it."""
+        """The number of frames made durable since the log was created. May be read from any thread."""
         return self._place.sequence - 1
 
     def submit(self, records: Sequence[Record]) -> int:
@@ -245,9 +240,9 @@ class LogStore:
             self._set_health("failed", disk.failed(self._path, f"the log writer stopped: {error!r}"))
 
     def _gather(self, waiting: list[tuple[int, Sequence[Record]]]) -> bool:
-        """Add the queued records to `waiting`, and return False if the log is closing.
+        """Move the queued records to `waiting`. Return False if the log is closing.
 
-        This blocks until there are any records, or for a while if the disk is full.
+        Blocks until there are records to write, or for the retry interval if the disk is full.
         """
         if waiting:
             self._closing.wait(RETRY_SECONDS)
@@ -258,7 +253,7 @@ class LogStore:
         return True
 
     def _attempt(self, waiting: list[tuple[int, Sequence[Record]]]) -> None:
-        """Write `waiting` in one frame. It is empty afterwards unless the disk is full or has failed."""
+        """Write `waiting` as one frame and clear it. If the disk is full or has failed, leave it unchanged."""
         try:
             self._write([record for _, records in waiting for record in records])
         except (OSError, RaftclusterError) as error:
@@ -283,7 +278,7 @@ class LogStore:
         self._set_health("full" if isinstance(refusal, StorageFull) else "failed", refusal)
 
     def _write(self, records: Sequence[Record]) -> None:
-        """Write one durable frame. When it raises, nothing has changed."""
+        """Write one frame durably. If this raises, nothing has changed."""
         if not records:
             return
         state = self._state.copy()
@@ -322,15 +317,15 @@ class LogStore:
             ahead = threading.Thread(target=self._fill_ahead, name="raftcluster-log-ahead", daemon=True)
             try:
                 ahead.start()
-            except RuntimeError as error:  # Without a thread, the segment is filled when it is needed.
+            except RuntimeError as error:  # Fall back to filling the segment when it is needed.
                 logger.info("the next segment of the log is not prepared: %s", error)
             else:
                 self._ahead = ahead
 
     def _begin_segment(self, needed: int, *, bounded: bool) -> None:
-        """Begin a new segment with space for `needed` bytes.
+        """Start a new segment with space for `needed` bytes.
 
-        With `bounded`, this raises `StorageFull` if the log would then exceed `most_bytes`.
+        If `bounded` is True, raise `StorageFull` if the log would then exceed `most_bytes`.
         """
         if self._ahead is not None:
             self._ahead.join()
@@ -367,10 +362,11 @@ class LogStore:
         self._segment_begun_at = time.monotonic()
 
     def _next_segment_length(self, full_after: float) -> int:
-        """Return the length of the next segment, given the seconds in which the last one was filled.
+        """Return the length of the next segment, given how many seconds it took to fill the last one.
 
-        A busy log gets long segments. So does one that is kept for an absent member, or it would have hundreds.
-        Within the disk reserve segments are short, because space is taken and freed only by whole segments.
+        A busy log gets long segments. So does a log that is retained for an absent member, which would otherwise have
+        hundreds of them. Within the disk reserve, segments are short, because space is only allocated and freed in
+        whole segments.
         """
         if not self._segments or not disk.has_space(self._path):
             return limits.FIRST_SEGMENT_BYTES
@@ -380,9 +376,9 @@ class LogStore:
         return max(length // 2, limits.FIRST_SEGMENT_BYTES)
 
     def _remove_old_segments(self, removal_kinds: set[str]) -> None:
-        """Remove the oldest segments whose entries have all been removed.
+        """Delete the oldest segments whose entries have all been removed.
 
-        That need not be durable, because a segment that is there again after a crash does no harm.
+        The deletion need not be durable: a segment that reappears after a crash is harmless.
         """
         if "reset" in removal_kinds:
             failpoints.reach("log.reset")
@@ -394,13 +390,13 @@ class LogStore:
             while len(self._segments) > 1 and (self._segments[0].last < self._state.first or not self._state.last):
                 try:
                     self._segments[0].path.unlink(missing_ok=True)
-                except OSError as error:  # The records are durable nevertheless.
+                except OSError as error:  # The records are durable regardless.
                     logger.warning("%s stays until the log is cut again: %s", self._segments[0].path, error)
                     break
                 self._segments = self._segments[1:]
 
     def _fill_ahead(self) -> None:
-        """Prepare the next segment, on a thread of its own. An error here is reported when the segment is needed."""
+        """Preallocate the next segment on a background thread. Errors are reported when the segment is needed."""
         try:
             if disk.has_space(self._path, disk.LOG_RESERVE_SHARE):
                 half_full_after = time.monotonic() - self._segment_begun_at
@@ -409,9 +405,9 @@ class LogStore:
             logger.info("the next segment of the log is not prepared: %s", error)
 
     def _create_next_segment(self, length: int) -> _Segment:
-        """Create the durable file `NEXT`, filled with zeros.
+        """Durably create the file `NEXT`, filled with zeros.
 
-        Each piece is synced by itself, because a frame would have to wait behind one sync of the whole file.
+        Each piece is synced separately, so that a frame does not have to wait behind one large sync of the whole file.
         """
         path = self._path / NEXT
         path.unlink(missing_ok=True)
@@ -439,10 +435,10 @@ class LogStore:
     # --- opening and reading
 
     def _recover(self, stored: StoredLog) -> LogImage:
-        """Continue the `stored` log: remove a torn frame, and write the last complete frame again.
+        """Resume the `stored` log: erase any torn frame, and rewrite the last complete frame.
 
-        It is written again because, after a failed fsync, data that a restarted process reads may be in the page cache
-        only (Rebello et al., Can Applications Recover from fsync Failures?, ATC 2020).
+        The rewrite is needed because, after a failed fsync, the data that a restarted process reads may exist only in
+        the page cache (Rebello et al., Can Applications Recover from fsync Failures?, ATC 2020).
         """
         stored.check()
         (self._path / NEXT).unlink(missing_ok=True)
@@ -461,7 +457,7 @@ class LogStore:
         return stored.image
 
     def _read(self) -> LogImage:
-        """Read the durable part of the log from the disk. Any thread may call this."""
+        """Read the durable part of the log from disk. May be called from any thread."""
         replay = Replay()
         place = SegmentPosition(0, 0)
         try:
@@ -498,7 +494,7 @@ class LogStore:
             self._file = -1
 
     def _translate_error(self, error: OSError) -> RaftclusterError:
-        """Translate an error of the operating system."""
+        """Translate an OS error into one of this library's errors."""
         reason = error.strerror or str(error)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return disk.full(self._path, reason)
@@ -512,23 +508,23 @@ class LogStore:
 
 
 def _write_at(file: int, data: bytes, offset: int) -> None:
-    """Write all of `data`. `pwrite` may write less, as when the disk becomes full: the next call reports the error."""
+    """Write all of `data`. After a short `pwrite`, such as on a full disk, the next call reports the error."""
     written = 0
     while written < len(data):
         written += os.pwrite(file, data[written:] if written else data, offset + written)
 
 
 def _erase(file: int, start: int, stop: int) -> None:
-    """Overwrite a frame with zeros, in an order in which an interruption leaves no frame at `start` or a torn one."""
+    """Zero out a frame, in such an order that an interruption leaves either no frame or a torn one at `start`."""
     middle = min(start + segment.HEAD_BYTES, stop)
     for first, last in ((max(start, stop - 1), stop), (middle, stop), (start, middle)):
         _write_at(file, bytes(last - first), first)
 
 
 def _check_threads() -> None:
-    """Raise `Refusal` if a library such as gevent has replaced threads by green ones.
+    """Raise `Refusal` if a library such as gevent has replaced threads with green threads.
 
-    The writer and the tick thread wait in C code. A green thread that does so blocks all others for ever.
+    The writer and the tick thread block in C code. A green thread that does this blocks all the others forever.
     """
     if not inspect.isbuiltin(threading.get_ident):
         library = threading.get_ident.__module__.partition(".")[0]

@@ -1,15 +1,15 @@
-"""Reads all tables on any thread while the store goes on: for a backup, a peer, or a verification.
+"""Long-running reads of all tables, for a backup, a peer or a verification, on any thread while the store is in use.
 
-While a read is open, LMDB cannot reuse the pages that are replaced. Once the older free pages are used up, the file
-grows with every write, and it never shrinks. So before each write, the checkpoint thread ends the reads that do harm:
+While a read is open, LMDB cannot reuse replaced pages. Once the older free pages are used up, the file grows with every
+write, and it never shrinks. Before each write, the checkpoint thread therefore aborts a read in any of these cases:
 
-* The file has grown by more during the read than it can still grow. So a read gets half of the room, however little
-  that is.
+* The file has grown more during the read than it still can. A read thus gets half of the available space, however
+  little that is.
 * The reader has stalled, and the file has grown considerably since.
-* The file grows, and the read is on its way to repeat what an earlier one has done: see `_Shortage`.
+* The file is growing, and the read is about to use up the space as an earlier one did: see `_Shortage`.
 
-The pages are free at once, wherever the reader waits. It gets the error in place of its next chunk, so it cannot take a
-part of the tables for the whole. Time alone ends no read, and neither does a low disk alone.
+The pages are freed immediately, wherever the reader is waiting. The reader receives an error instead of its next chunk,
+so it cannot mistake part of the tables for the whole. Neither elapsed time nor low disk space alone aborts a read.
 """
 
 from __future__ import annotations
@@ -30,36 +30,37 @@ from raftcluster.storage.ports import Chunk, Snapshot
 from raftcluster.storage.view import View, take_rows
 
 STALL_SECONDS: Final = 300.0
-"""A reader that takes no chunk for this long has stalled. A slow line needs minutes to empty the buffers before it."""
+"""Time without fetching a chunk after which a reader counts as stalled. A slow link takes minutes to drain buffers."""
 STALL_GROWTH_BYTES: Final = 64 * MIB
-"""A stalled read is ended once the file has grown by more than this since its last chunk."""
+"""File growth since a stalled read's last chunk, above which the read is aborted."""
 
 logger = logging.getLogger(__name__)
 
 
 class _Shortage(NamedTuple):
-    """Remembers that a read has taken its half of the room.
+    """A record that a read has used up its half of the available space.
 
-    Schedules and peers try again, and would fill the disk half by half. So until there is more room, later reads must
-    do with the pages that this one has left free. LMDB does not tell when those run out, so commits are counted.
+    Scheduled jobs and peers retry, and would fill the disk one half at a time. So until there is more space, later
+    reads must make do with the pages that the aborted read left free. LMDB does not report when those run out, so we
+    count commits instead.
     """
 
     grown_bytes: int
-    """The file has grown by this much. The shortage lasts while the room is less."""
+    """How much the file grew. The shortage lasts as long as the available space is less than this."""
     safe_commits: int
-    """A later read may stay open for this many commits, which is half of what the ended one has seen."""
+    """Number of commits for which a later read may stay open: half as many as the aborted read saw."""
 
 
 class _Read:
-    """Holds the view of one snapshot, and what is needed to judge its cost."""
+    """The view behind one snapshot, and the figures needed to assess its cost."""
 
     def __init__(self, view: View) -> None:
         self.view = view
         self.lock = threading.Lock()
-        """This lock is held while the view is used, so that the checkpoint thread does not abort it meanwhile."""
+        """Held while the view is in use, so that the checkpoint thread does not abort it."""
         self.is_open = True
         self.error: RaftclusterError | None = None
-        """The reason for which the store has ended this read, if it has."""
+        """Why the store aborted this read, if it did."""
         self.usage_at_begin = view.env.usage()
         self.note_progress()
 
@@ -68,7 +69,7 @@ class _Read:
         self.usage_at_progress = self.view.env.usage()
 
     def end(self, error: RaftclusterError | None = None) -> None:
-        """Release the view, unless that has been done. Any thread may call this."""
+        """Release the view. Idempotent, and may be called from any thread."""
         with self.lock:
             if not self.is_open:
                 return
@@ -80,18 +81,18 @@ class _Read:
 
 
 class LongReads:
-    """Makes the snapshots of one store. `ports.TableStore` documents the methods that it has, too."""
+    """Creates the snapshots of one store. Methods shared with `ports.TableStore` are documented there."""
 
     def __init__(self, path: Path, begin_view: Callable[[], View]) -> None:
         self.lock = threading.Lock()
-        """This lock is held while a snapshot is read, so that its environment is not closed meanwhile."""
+        """Held while reading from a snapshot, so that its environment is not closed during the read."""
         self._path = path
         self._begin_view = begin_view
         self._is_closed = False
+        # Weak references, because a snapshot that is dropped before its first chunk runs no cleanup.
         self._reads: WeakSet[_Read] = WeakSet()
-        """The references are weak, because a snapshot that is dropped before its first chunk runs no clean-up."""
+        # Guards `_reads`. The checkpoint thread cannot take `lock`, whose holder may be waiting for that thread.
         self._reads_lock = threading.Lock()
-        """This guards `_reads`. The checkpoint thread cannot take `lock`, whose holder may be waiting for it."""
         self._shortage: _Shortage | None = None
 
     def snapshot(self, chunk_bytes: int) -> Snapshot | None:
@@ -117,12 +118,12 @@ class LongReads:
                 view.abort()
 
     def close(self) -> None:
-        """Let all further reads raise `Unavailable`."""
+        """Make all further reads raise `Unavailable`."""
         with self.lock:
             self._is_closed = True
 
     def _watch(self, view: View) -> _Read:
-        """Return a read of `view`, which is judged at each write to its file from now on."""
+        """Register and return a read of `view`. Its cost is checked before each write to its file."""
         read = _Read(view)
         with self._reads_lock:
             self._reads.add(read)
@@ -149,7 +150,7 @@ class LongReads:
 
     @contextmanager
     def _step(self, read: _Read) -> Iterator[None]:
-        """Keep the view of `read` usable during the block, or raise the reason why it is usable no longer."""
+        """Keep the view of `read` usable during the block, or raise the reason why it no longer is."""
         with self.lock, read.lock:
             self._check_open()
             if read.error is not None:
@@ -170,7 +171,7 @@ class LongReads:
             return [read for read in self._reads if read.is_open and read.view.env is env]
 
     def _end_harmful_reads(self, env: Environment) -> None:
-        """Apply the rules that the module's docstring lists."""
+        """Abort the reads that meet one of the conditions in the module docstring."""
         for read in self._open_reads(env):
             usage = env.usage()
             room = env.room_to_grow()
@@ -188,7 +189,7 @@ class LongReads:
                 read.end(self._stalled(idle_seconds, idle_bytes))
 
     def _end_reads_that_hold_pages(self, env: Environment) -> None:
-        """Free all pages for a write that has failed without warning, as it does under a quota."""
+        """Abort the reads that pin pages, after a write ran out of space without warning, such as under a quota."""
         for read in self._open_reads(env):
             if env.usage().commits > read.usage_at_begin.commits:
                 read.end(self._no_room())

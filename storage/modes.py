@@ -1,4 +1,4 @@
-"""Restricts the file modes in a data directory again, after another tool has widened them."""
+"""Restores restrictive file modes in a data directory after another tool has loosened them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from raftcluster.storage.directory import EVENTS
 
 _PRIVATE: Final = ("certificates", "log", "tables", "local", "former", "rejoin-*")
 _FOR_GROUP: Final = (f"{EVENTS}*", "*.json", "genesis", "LOCK", "STARTED", "VERSION")
-"""The operator may let a group read these files, for example for a log collector."""
+"""Files that the operator may make group-readable, for example for a log collector."""
 
 
 def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
-    """Take from other users the rights that they must not have. Returns the paths that were changed.
+    """Revoke the permissions that other users must not have, and return the paths that were changed.
 
-    `folders` are those of the node's extensions, which a group may read.
-    Files that are not the node's stay as they are, and so does the right to reach sockets in the directory. Raises
-    `MissingPrivilege` for a private key that stays readable for all.
+    `folders` are the folders of the node's extensions, which may be group-readable. Files that do not belong to the
+    node are left alone, as is the permission to reach sockets in the directory. Raises `MissingPrivilege` if a private
+    key remains world-readable.
     """
     changed = []
     for path, forbidden in _forbidden_bits(root, folders):
@@ -43,9 +43,9 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
 
 
 def _forbidden_bits(root: Path, folders: Iterable[str]) -> Iterator[tuple[Path, int]]:
-    """Yield each path with the mode bits that it must not have. Symbolic links are left out: they may lead anywhere."""
+    """Yield each path with the mode bits that it must not have. Skip symbolic links, which may point anywhere."""
     yield root, 0o002
-    # Such a folder may have very many files. They are visited only if other users can enter it.
+    # An extension's folder may have a huge number of files, so walk it only if other users have access to it.
     exposed = [name for name in folders if exists(root / name) and (root / name).stat().st_mode & 0o007]
     for patterns, forbidden in ((_PRIVATE, 0o077), ((*_FOR_GROUP, *exposed), 0o007)):
         for top in (each for pattern in patterns for each in root.glob(pattern)):

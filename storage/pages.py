@@ -1,8 +1,8 @@
-"""Checks the pages of an LMDB file with ordinary reads, before LMDB follows them through a memory map.
+"""Validates the pages of an LMDB file with ordinary reads, before LMDB accesses them through a memory map.
 
 LMDB trusts its file. A page beyond the end of the file kills the process with SIGBUS, and older versions of py-lmdb
-also crash or loop on a page with wrong offsets. So this module walks the few B-trees that tell whether the file can be
-opened safely. It knows only the format of LMDB 0.9 on a 64-bit, little-endian host.
+also crash or loop on a page with bad offsets. This module therefore walks the few B-trees that determine whether the
+file is safe to open. It only understands the LMDB 0.9 format on a 64-bit, little-endian host.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ _META: Final = struct.Struct("<16xII16xI36xQ4xH34xQQQ")
 _DATABASE: Final = struct.Struct("<4xH34xQ")
 """The record of a named database: its flags and its root page."""
 _PAGE_HEAD: Final = struct.Struct("<10xHH2x")
-"""The page's flags, and the end of the node offsets that follow the head."""
+"""The page's flags, and the end of the node offsets that follow the header."""
 _NODE_HEAD: Final = struct.Struct("<IHH")
 """The value's length, the flags and the key's length. In a branch, the first two hold the child's page number."""
 _NUMBER: Final = struct.Struct("<Q")
 _PAGE_SIZES: Final = frozenset(1 << bits for bits in range(9, 17))
 _NO_PAGE: Final = 2**64 - 1
 
-# Flags of pages
+# Page flags
 _BRANCH: Final = 0x01
 _LEAF: Final = 0x02
 _KIND_MASK: Final = 0x6F
-# Flags of the nodes in a leaf
+# Leaf node flags
 _HAS_OVERFLOW_PAGE: Final = 0x01
 _HAS_DUPLICATES: Final = 0x04
 
@@ -40,7 +40,7 @@ _UNREADABLE: Final = (struct.error, ValueError)
 
 
 class _Meta(NamedTuple):
-    """The fields of one of the first two pages. The page with the later transaction is in force."""
+    """The fields of a meta page, one of the file's first two pages. The one with the later transaction is current."""
 
     magic: int
     version: int
@@ -55,8 +55,8 @@ class _Meta(NamedTuple):
 def is_truncated(path: Path) -> bool | None:
     """Return True if the file lacks a page that is in use, or None if its format is unknown. Raises `OSError`.
 
-    LMDB does not write pages that a transaction takes and frees again, so a healthy file may lack its last pages. All
-    of those are then in its list of free pages.
+    LMDB does not write pages that a transaction allocates and then frees, so a healthy file may lack its last pages. In
+    that case, all of the missing pages are on its free list.
     """
     with open_file(path) as file:
         try:
@@ -67,17 +67,17 @@ def is_truncated(path: Path) -> bool | None:
             for _, value in _rows(file, meta, meta.free_root):
                 (count,) = _NUMBER.unpack_from(value)
                 free.update(struct.unpack_from(f"<{count}Q", value, _NUMBER.size))
-        except _UNREADABLE:  # The list itself is incomplete.
+        except _UNREADABLE:  # The free list itself is incomplete.
             return True
     absent = range(path.stat().st_size // meta.page_bytes, meta.last_page + 1)
     return not all(page in free for page in absent)
 
 
 def find_damage(path: Path, database: str | None) -> str:
-    """Return what is wrong with the file's list of databases, or with the pages of `database`. Raises `OSError`.
+    """Describe any damage to the file's list of databases or to the pages of `database`. Raises `OSError`.
 
-    The result is empty if they are safe to read, and also if the file's format is unknown. All pages of `database` are
-    read, so it should be a small one.
+    Returns an empty string if they are safe to read, or if the file's format is unknown. This reads every page of
+    `database`, so it should be small.
     """
     with open_file(path) as file:
         try:
@@ -97,7 +97,7 @@ def find_damage(path: Path, database: str | None) -> str:
 
 
 def _read_meta(file: BinaryIO) -> _Meta | None:
-    """Return the meta page that is in force, or None if the format is unknown."""
+    """Return the current meta page, or None if the format is unknown."""
     first = _Meta(*_META.unpack(_read(file, 0, _META.size)))
     if (first.magic, first.version) != _FORMAT:
         return None
@@ -110,7 +110,7 @@ def _read_meta(file: BinaryIO) -> _Meta | None:
 
 def _rows(file: BinaryIO, meta: _Meta, root: int, database_flags: int = 0) -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys and values of the B-tree at the page `root`, in any order. Raises one of `_UNREADABLE`."""
-    if database_flags:  # They select other page layouts and comparisons, and this library never sets any.
+    if database_flags:  # Flags select other page layouts and comparisons. This library never sets any.
         raise ValueError("a database has unexpected flags")
     pending = [] if root == _NO_PAGE else [root]
     seen: set[int] = set()

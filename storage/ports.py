@@ -1,6 +1,6 @@
-"""Defines the interfaces of the storage, `Log` and `TableStore`, and the values that they exchange.
+"""The storage interfaces, `Log` and `TableStore`, and the values that they exchange.
 
-The package's docstring states the rules of durability.
+See the package docstring for the durability rules.
 """
 
 from __future__ import annotations
@@ -15,32 +15,32 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 
 Entry = tuple[bytes, int, int]
-"""An entry of the log is its command, its index and its term. The Raft engine uses the same order."""
+"""A log entry: (command, index, term). The Raft engine uses the same order."""
 
 Record = (
     tuple[Literal["append"], bytes, int, int]  # Adds an entry: its command, the next index, and its term.
     | tuple[Literal["truncate"], int]  # Removes the entries from this index on.
     | tuple[Literal["cut"], int]  # Removes the entries below this index.
     | tuple[Literal["reset"]]  # Removes all entries.
-    | tuple[Literal["vote"], int, str | None]  # Sets the term, and the candidate that has this node's vote in it.
+    | tuple[Literal["vote"], int, str | None]  # Sets the term, and the candidate that this node voted for in it.
     | tuple[Literal["commit"], int]  # Sets the commit index.
 )
 
 Health = Literal["ok", "full", "failed"]
-"""A store that is "full" writes what is queued once there is space. One that has "failed" never writes again."""
+"""Health of a store. When "full", it writes its queue once there is space. When "failed", it never writes again."""
 
 
 Row = tuple[bytes, bytes]
-"""A row is a key and its value."""
+"""A (key, value) pair."""
 
 Chunk = tuple[str, list[Row]]
-"""A chunk is a table's name and some of its rows in key order. The chunks of a table follow each other in order."""
+"""A table's name and some of its rows, in key order. The chunks of a table follow each other in order."""
 
 Changes = Mapping[bytes, bytes | None]
 """Maps each changed key to its new value, or to None if the key is removed."""
 
 TABLE_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,31}\.[a-z][a-z0-9_]{0,63}")
-"""A table's full name is `machine.table`, which also names its LMDB database. Names without a dot are internal."""
+"""Pattern for a full table name, `machine.table`, which also names its LMDB database. Dotless names are internal."""
 
 
 def check_table(name: str) -> str:
@@ -60,10 +60,10 @@ class InvalidSnapshot(Exception):
 
 
 def validated(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
-    """Check the chunks of a received snapshot one by one, and yield them.
+    """Validate and yield the chunks of a received snapshot, one at a time.
 
-    Table names and types must be valid, and keys must have 1 to 511 bytes and ascend. Raises `InvalidSnapshot`
-    otherwise, and for whatever `chunks` raises.
+    Table names and types must be valid, and keys must be 1 to 511 bytes long and in ascending order. Raises
+    `InvalidSnapshot` otherwise, and in place of any exception that `chunks` raises.
     """
     last: dict[str, bytes] = {}
     longest = limits.KEY_BYTES
@@ -89,47 +89,48 @@ class LogImage(NamedTuple):
     """The durable content of a log."""
 
     entries: list[Entry]
-    """The entries ascend without a gap, and their checksums have been verified."""
+    """The entries, in index order without gaps. Their checksums have been verified."""
     term: int
     vote: str | None
     commit: int
 
 
 class Log(Protocol):
-    """Stores the records of the replicated log durably and in order.
+    """Durable, ordered storage for the records of the replicated log.
 
     The tick thread calls `submit`, `block` and `close`. The writer thread calls `on_durable` and `on_health`, which
-    must only signal.
+    must do no more than signal another thread.
     """
 
     health: Health
     on_durable: Callable[[int], None]
-    """The log calls this with the last ticket that has become durable."""
+    """Called with the latest ticket that has become durable."""
     on_health: Callable[[Health, str], None]
-    """The log calls this with its new health and the reason for it."""
+    """Called with the log's new health and the reason for it."""
 
     def load(self) -> LogImage:
         """Read the log. Raises `StorageFailed` when it is damaged."""
 
     def scrub(self) -> int:
-        """Verify what is durable, as `load` does, and return the number of entries.
+        """Verify the durable part of the log, as `load` does, and return the number of entries.
 
-        Raises `StorageFailed` for damage, and `Unavailable` once the log is closed. Any thread may call this.
+        Raises `StorageFailed` if the log is damaged, and `Unavailable` once it is closed. May be called from any
+        thread.
         """
 
     def submit(self, records: Sequence[Record]) -> int:
-        """Queue `records` and return their ticket. Tickets count from 1 for each opened log. This never blocks."""
+        """Queue `records` without blocking, and return their ticket. Tickets start at 1 each time the log is opened."""
 
     def block(self) -> int:
-        """Wait until all that was submitted is durable, and return the last ticket.
+        """Wait until everything submitted so far is durable, and return the last ticket.
 
-        Raises `StorageFull` or `StorageFailed` if the disk does not take it.
+        Raises `StorageFull` or `StorageFailed` if the records cannot be written.
         """
 
     def close(self) -> None:
-        """Write the queued records, then close.
+        """Write the queued records, then close. Idempotent.
 
-        Records that a full or failed disk does not take are lost. A further call does no harm.
+        Records that cannot be written because the disk is full or has failed are lost.
         """
 
 
@@ -138,11 +139,11 @@ class Unit:
     """The changes of one checkpoint, written in one transaction."""
 
     index: int
-    """The log index that the tables reach with it. It never decreases on disk."""
+    """The log index that the tables reach with this unit. It never decreases on disk."""
     changes: Mapping[str, Changes]
     """Maps the full name of each changed table to its changes."""
     anchor: bytes
-    """The Raft engine's own state at this index. The storage keeps it without interpreting it."""
+    """The Raft engine's own state at this index. It is opaque to the storage layer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,13 +153,13 @@ class Snapshot:
     index: int
     anchor: bytes
     counts: Mapping[str, int]
-    """Maps each table to the number of its rows. Tables that cannot be counted at the moment are left out."""
+    """Number of rows in each table. Tables that cannot currently be counted are omitted."""
     chunks: Generator[Chunk, None, None]
-    """Yields the rows of all tables. A table without rows has no chunk.
+    """A generator of the rows of all tables. An empty table has no chunk.
 
-    The generator holds a read transaction, and with it the space of all pages that were replaced since. So exhaust it,
-    or close it with `contextlib.closing`. It raises `Unavailable` once the store is closed. The store ends a read that
-    makes its file grow too much: the generator then raises `StorageFull`, or `Unavailable` if the reader had stalled.
+    The generator holds a read transaction, which pins all pages replaced since it began, so exhaust it or close it with
+    `contextlib.closing`. It raises `Unavailable` once the store is closed. The store aborts a read that makes its file
+    grow too much: the generator then raises `StorageFull`, or `Unavailable` if the reader had stalled.
     """
 
 
@@ -170,17 +171,19 @@ class Finder(Protocol):
 
 
 class TableStore(Protocol):
-    """Stores the tables of the state machines, one checkpoint after another.
+    """Storage for the state machines' tables, written one checkpoint at a time.
 
     The tick thread reads, and calls `refresh` and `close`. Any thread may call `snapshot`. `checkpoint` and `install`
-    return at once. The checkpoint thread calls their `done`, and `on_health`, in order; these must only signal.
+    return immediately. The checkpoint thread calls their `done` callbacks and `on_health`, in order; these callbacks
+    must do no more than signal another thread.
 
-    While the disk is full, the current unit is retried and reads go on. After a failure `done` is never called again.
+    While the disk is full, the current unit is retried and reads continue. After a failure, `done` is never called
+    again.
     """
 
     health: Health
     on_health: Callable[[Health, str], None]
-    """The store calls this with its new health and the reason for it."""
+    """Called with the store's new health and the reason for it."""
 
     def anchor(self) -> tuple[int, bytes] | None:
         """Return the index and the anchor of the newest unit as of the last `refresh`, or None if there is no unit."""
@@ -195,25 +198,25 @@ class TableStore(Protocol):
         """Return the first `limit` rows with start <= key < stop, in key order, as of the last `refresh`."""
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
-        """Return the last `limit` rows with start <= key < stop, the last one first, as of the last `refresh`."""
+        """Return the last `limit` rows with start <= key < stop, in descending order, as of the last `refresh`."""
 
     def refresh(self) -> None:
         """Make the newest durable unit visible to reads."""
 
     def renew(self) -> None:
-        """Free the space that reads keep from being reused.
+        """Release the old pages that the read transaction pins, so that their space can be reused.
 
-        Reads see the same rows as before. This is cheap enough for every tick.
+        Reads see the same rows as before. This is cheap enough to call on every tick.
         """
 
     def record_log_end(self) -> None:
-        """Record soon how much of this node's log is durable, as each unit does. The rows and the anchor stay."""
+        """Queue a write that records only how much of this node's log is durable, which each unit also records."""
 
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Write `unit` durably, then call `done(True)`.
 
-        If the tables have reached its index already, `done(False)` is called instead. The unit's changes must not be
-        modified any more.
+        If the tables have already reached the unit's index, call `done(False)` instead. The caller must not modify the
+        unit's changes afterward.
         """
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
@@ -223,14 +226,14 @@ class TableStore(Protocol):
         """
 
     def estimate_snapshot_bytes(self) -> int:
-        """Return about how many bytes the rows of a snapshot take on the wire. Any thread may call this."""
+        """Estimate the size of a snapshot's rows on the wire, in bytes. May be called from any thread."""
 
     def install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: Callable[[bool], None]) -> None:
-        """Replace all tables at once, then call `done(True)`.
+        """Replace all tables atomically, then call `done(True)`.
 
-        Nothing changes, and `done(False)` is called, if that would turn the index back, if `chunks` is invalid or
+        Nothing changes, and `done(False)` is called, if the index would move backward, if `chunks` is invalid or
         raises, or if the disk is full. `chunks` is consumed on the checkpoint thread.
         """
 
     def close(self) -> None:
-        """Finish the queued work, then close. A further call does no harm."""
+        """Finish the queued work, then close. Idempotent."""

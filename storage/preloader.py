@@ -1,7 +1,7 @@
-"""Reads the file of the tables into the kernel's cache after a start, if the host has the memory for it.
+"""Preloads the tables' file into the page cache after startup, if the host has enough memory.
 
-After a reboot that cache is empty, so each look-up waits for the disk. A disk delivers the whole file in order sooner
-than it delivers its pages one by one.
+After a reboot the page cache is empty, so every lookup waits for the disk. Reading the whole file sequentially is
+faster than fetching its pages one at a time.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from typing import Final
 from raftcluster.internal.limits import MIB
 
 PIECE_BYTES: Final = MIB
-"""One step reads this much, which takes a cloud volume 8 ms."""
+"""Bytes read per step. This takes 8 ms on a cloud volume."""
 MEMORY_SHARE: Final = 0.5
-"""A file is read only if it fits into this share of the host's memory, because other programs need the rest."""
+"""Largest fraction of the host's memory that a preloaded file may take. Other programs need the rest."""
 OWN_CGROUPS: Final = Path("/proc/self/cgroup")
 CGROUPS: Final = Path("/sys/fs/cgroup")
 _LIMIT_FILES: Final = {"": "memory.max", "memory": "memory.limit_in_bytes"}
-"""Maps a controller to the file with its limit of memory. In version 2 of cgroups, the controller has no name."""
+"""The memory limit file for each cgroup controller. In cgroup v2, the controller name is empty."""
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ def _memory_bytes() -> int:
                 continue
             own_group = Path(name.lstrip("/"))
             for group in (own_group, *own_group.parents):
-                with suppress(OSError, ValueError):  # A group without a limit has no such file, or says "max".
+                with suppress(OSError, ValueError):  # Without a limit, the file is missing or contains "max".
                     sizes.append(int((CGROUPS / controller / group / _LIMIT_FILES[controller]).read_text()))
     return min(sizes)
 
@@ -61,7 +61,7 @@ class Preloader:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
                 os.posix_fadvise(file.fileno(), self._position, PIECE_BYTES, os.POSIX_FADV_WILLNEED)
                 os.sendfile(nowhere.fileno(), file.fileno(), self._position, PIECE_BYTES)
-        except OSError as error:  # The node works without this, and reports a broken disk when it needs a page.
+        except OSError as error:  # Preloading is optional. The node reports a broken disk when it needs a page.
             log.warning("%s is not read in advance: %s", self._file, error.strerror)
             self._end = 0
         self._position += PIECE_BYTES

@@ -1,14 +1,14 @@
-"""Has the kernel read the pages that a long scan is about to need.
+"""Asks the kernel to prefetch the pages that a long scan is about to need.
 
-The kernel's own read-ahead is switched off for the tables, since a look-up needs one page and the file may be larger
-than the memory. It would not serve a scan well either, because the order of the keys is not that of the file. So this
-module looks up the next leaves in the branch pages of LMDB's B-tree, and asks for neighbouring ones in one request.
+The kernel's own read-ahead is disabled for the tables, since a lookup needs only one page and the file may be larger
+than memory. It would not serve a scan well either, because key order differs from file order. Instead, this module
+finds the upcoming leaves in the branch pages of LMDB's B-tree, and prefetches neighboring ones in a single request.
 
-A leaf without neighbours is left to the scan. Asking for it early would save no request, and a queue of such requests
-would delay the look-ups of the tick thread.
+A leaf without neighbors is left for the scan to read. Prefetching it would not save a request, and a queue of such
+requests would delay the tick thread's lookups.
 
-All this is only advice. It knows the format of LMDB 0.9 on 64-bit hosts, and gives none for a page that it does not
-recognise. The rows always come from LMDB.
+All of this is only a hint to the kernel. The module understands the LMDB 0.9 format on 64-bit hosts, and skips pages
+that it does not recognize. The rows always come from LMDB.
 """
 
 from __future__ import annotations
@@ -24,29 +24,29 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 SHORT_SCAN_ROWS: Final = 32
-"""A scan reads ahead only after this many rows, because most scans end before."""
+"""Number of rows after which a scan starts to read ahead. Most scans end sooner."""
 MIN_LEAVES: Final = 64
-"""A database with fewer leaves than this is not read ahead."""
+"""Minimum number of leaves that a database needs for read-ahead."""
 FIRST_WINDOW_LEAVES: Final = 8
-"""A scan first asks for this many leaves, and then each time for twice as many."""
+"""Number of leaves in a scan's first prefetch. Each later prefetch doubles it."""
 MAX_WINDOW_LEAVES: Final = 64
-"""A scan asks for at most this many leaves at once. A cloud volume delivers them in about 2 ms."""
+"""Maximum number of leaves in one prefetch. A cloud volume delivers them in about 2 ms."""
 MAX_GAP_PAGES: Final = 3
-"""Two leaves count as neighbours if no more than this many other pages lie between them."""
+"""Maximum number of other pages between two leaves that count as neighbors."""
 
 _TREE: Final = struct.Struct("=6xH8xQ8xQQ")
-"""The row in which LMDB describes a named database has the fields of `_Tree`."""
+"""Layout of LMDB's record for a named database, with the fields of `_Tree`."""
 _PAGE_HEAD: Final = struct.Struct("=Q2xHH2x")
-"""A page begins with its number, its kind, and the end of the array with the offsets of its nodes."""
+"""Page header: the page's number, its kind, and the end of its array of node offsets."""
 _NODE_HEAD: Final = struct.Struct("=IHH")
-"""A node of a branch page has the low and the high part of its child's number, and the length of the key behind it."""
+"""Branch node header: the low and high parts of the child's page number, and the length of the key that follows."""
 _BRANCH: Final = 1
 
 _Item = TypeVar("_Item", bound=bytes | tuple[bytes, bytes])
 
 
 class _Transaction(Protocol):
-    """A transaction of LMDB, of which only the main database is read here."""
+    """The part of an LMDB transaction that this module uses: lookups in the main database."""
 
     def get(self, key: bytes, /) -> bytes | None: ...
 
@@ -59,7 +59,7 @@ class _Tree(NamedTuple):
 
 
 class ReadAhead:
-    """Reads ahead in one data file. Any thread may use it."""
+    """Read-ahead for one data file. May be used from any thread."""
 
     def __init__(self, file: Path, page_bytes: int) -> None:
         self._file = file.open("rb", buffering=0)
@@ -71,18 +71,18 @@ class ReadAhead:
         self._file.close()
 
     def along(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[_Item]:
-        """Return `items`, which are the rows or keys of `database` in key order, and read ahead as they are used."""
+        """Wrap `items`, the rows or keys of `database` in key order, so that consuming them reads ahead."""
         return chain.from_iterable(self._windows(items, transaction, database))
 
     def between(self, transaction: _Transaction, database: str, first: bytes, last: bytes, most_leaves: int) -> None:
-        """Ask for the leaves with the keys from `first` to `last`, unless they are more than `most_leaves`."""
+        """Prefetch the leaves with the keys from `first` to `last`, unless there are more than `most_leaves`."""
         if tree := _read_tree(transaction, database):
             leaves = list(islice(self._leaves(tree.root, tree.depth, first, last), most_leaves + 1))
             if len(leaves) <= most_leaves:
                 self._request(leaves)
 
     def _windows(self, items: Iterator[_Item], transaction: _Transaction, database: str) -> Iterator[Iterator[_Item]]:
-        """Yield `items` in parts, and ask for the leaves of each part before it begins."""
+        """Yield `items` in parts, and prefetch the leaves of each part before it starts."""
         yield islice(items, SHORT_SCAN_ROWS)
         last_blocks = None
         tree = _read_tree(transaction, database)
@@ -90,7 +90,7 @@ class ReadAhead:
         # The number of rows in a leaf varies, so each part finds its leaves by its own first key.
         while tree and (item := next(items, None)) is not None:
             blocks = _blocks_read()
-            if blocks != last_blocks:  # Otherwise the last part was in the cache, and this one probably is, too.
+            if blocks != last_blocks:  # Otherwise the last part was cached, so this one probably is too.
                 self._request(islice(self._leaves(tree.root, tree.depth, _key_of(item), None), window))
             last_blocks = blocks
             yield iter([item])
@@ -107,7 +107,7 @@ class ReadAhead:
 
     def _children(self, branch: int, first: bytes, last: bytes | None) -> Iterator[int]:
         """Yield the numbers of the children of a branch page that may have keys from `first` to `last`."""
-        # LMDB reports damage or a broken disk when the scan gets there.
+        # LMDB itself reports corruption or a disk failure when the scan gets there.
         with suppress(OSError, ValueError, OverflowError, struct.error):
             page = os.pread(self._file.fileno(), self._page_bytes, branch * self._page_bytes)
             number, kind, offsets_end = _PAGE_HEAD.unpack_from(page)
@@ -127,7 +127,7 @@ class ReadAhead:
                 yield high << 32 | low
 
     def _request(self, leaves: Iterable[int]) -> None:
-        """Ask the kernel for each group of neighbouring leaves. This does not wait for the disk."""
+        """Prefetch each group of neighboring leaves, without waiting for the disk."""
         groups: list[list[int]] = []
         for leaf in sorted(leaves):
             if groups and leaf - groups[-1][-1] <= MAX_GAP_PAGES + 1:
@@ -151,7 +151,7 @@ def _key_of(item: bytes | tuple[bytes, bytes]) -> bytes:
 
 
 def _read_tree(transaction: _Transaction, database: str) -> _Tree | None:
-    """Return the description of a database as it was last committed, or None if that is not worth reading ahead."""
+    """Return a database's B-tree metadata as last committed, or None if it is not worth reading ahead."""
     row = transaction.get(database.encode())
     if row is None or len(row) != _TREE.size:
         return None

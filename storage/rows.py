@@ -1,6 +1,6 @@
-"""Finds a row in LMDB, sorts the rows of a checkpoint, and merges those of runs. Each of these is also in C.
+"""Inner loops for looking up rows in LMDB, sorting a checkpoint's rows and merging runs. Each also has a C version.
 
-A row of a run has a mark of one byte before the value, or the mark `removed` alone: see `runs.py`.
+In a run, a row's value is prefixed with a one-byte marker, or is just the marker `removed`. See `runs.py`.
 """
 
 from __future__ import annotations
@@ -16,33 +16,33 @@ from raftcluster.storage.bloom import BloomFilter
 from raftcluster.storage.ports import Changes, Row
 
 Change = tuple[bytes, bytes | None]
-"""A change is a key and its new value. The value None removes the key."""
+"""A key and its new value. A value of None removes the key."""
 
 _key: Final = itemgetter(0)
 
 
 @kernel
 class RunIndex:
-    """Finds the newest run of a generation that may hold a key.
+    """An index that finds the newest run of a generation that may contain a key.
 
-    A run is named by its *ordinal*, which is its position in the generation, from 1 to 255.
+    A run is identified by its *ordinal*: its position in the generation, from 1 to 255.
 
-    The index consists of hash tables with linear probing. A slot has 24 bits of a key's hash, and the ordinal. A table
-    that is three quarters full is followed by another. Keys that collide share the newer ordinal, so the reader goes on
-    to older runs. The index is valid in one process only.
+    The index consists of hash tables with linear probing. A slot holds 24 bits of a key's hash, and the ordinal. When a
+    table is three quarters full, another one is added. Colliding keys share the newer ordinal, so a reader must go on
+    to try older runs. The index is only valid within one process.
 
-    One thread enters keys, and any may read. A reader may get an ordinal that is too new for it, but never one that is
-    too old.
+    Only one thread may add keys, and any thread may read. A reader may get an ordinal that is too new for it, but never
+    one that is too old.
     """
 
     def __init__(self, keys: int) -> None:
-        """Make an empty index, each of whose hash tables has room for at least `keys` keys."""
+        """Create an empty index whose hash tables each have capacity for at least `keys` keys."""
         self._mask = (4 << (keys // 3).bit_length()) - 1
         self._free_slots = 0
         self._tables: list[array[int]] = []
 
     def enter(self, keys: Iterable[bytes], ordinal: int) -> None:
-        """Note that the run with this ordinal holds `keys`. Call it in the order of ordinals."""
+        """Record that the run with this ordinal contains `keys`. Calls must be in ordinal order."""
         for hashed in map(hash, keys):
             if not self._free_slots:
                 self._tables = [array("I", [0]) * (self._mask + 1), *self._tables]
@@ -82,10 +82,10 @@ class RowFinder:
         failure: type[Exception],
         refusal: Callable[[Any], Exception],
     ) -> None:
-        """`read` is the transaction's `get`, and `refusal` translates the `failure` that it may raise.
+        """Create a finder that reads with `read`, the transaction's `get` method.
 
-        `keys` is a filter with all keys, if there is one. The newest of the `generations` comes first, and within each
-        the oldest run.
+        `refusal` translates the `failure` exception that `read` may raise. `keys` is a Bloom filter of all keys, if
+        there is one. `generations` is ordered newest first, and the runs within each generation oldest first.
         """
         self._read = read
         self._table = table
@@ -111,7 +111,7 @@ class RowFinder:
 
 @kernel
 def sorted_rows(changes: Changes, kept: bytes, removed: bytes | None) -> Iterator[Change]:
-    """Return the changes in key order, with `kept` before each value, and `removed` in place of None."""
+    """Return the changes in key order, with each value prefixed by `kept`, and `removed` in place of None."""
     return ((key, removed if value is None else kept + value) for key, value in sorted(changes.items(), key=_key))
 
 
@@ -119,9 +119,9 @@ def sorted_rows(changes: Changes, kept: bytes, removed: bytes | None) -> Iterato
 def merged_rows(
     runs: Sequence[Iterator[Row]], table: Iterator[Row], removed: bytes, only_live: bool = False
 ) -> Iterator[Change]:
-    """Yield the newest version of every key, in key order. The newest of the `runs` must come first.
+    """Yield the newest version of every key, in key order. `runs` must be ordered newest first.
 
-    With `only_live`, the keys whose newest version is a removal are left out.
+    With `only_live`, skip the keys whose newest version is a removal.
     """
     versions = [((key, None if row == removed else row[1:]) for key, row in run) for run in runs]
     last = None

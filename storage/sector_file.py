@@ -1,11 +1,11 @@
-"""Writes a small file that changes all the time, and overwrites it in place when that is safe.
+"""Writer for a small, frequently changing file, which is overwritten in place when that is safe.
 
-To replace a file atomically costs two commits of the file system's journal, which is about 50 kB on ext4. A write into
-blocks that exist costs only those blocks. A disk writes whole sectors, so after a power failure each sector of such a
-write is either old or new.
+Replacing a file atomically costs two commits of the file system's journal, about 50 kB on ext4. Overwriting existing
+blocks costs only those blocks. A disk writes whole sectors, so after a power failure each sector of such a write is
+either old or new.
 
-The content therefore comes in *parts*, each of which begins a sector. The file is overwritten only if every part that
-has changed fits into one sector. Otherwise it is replaced.
+The content is therefore split into *parts*, each starting on a sector boundary. The file is overwritten only if every
+changed part fits into one sector. Otherwise it is replaced.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from raftcluster.storage.segment import SECTOR
 
 
 class SectorFile:
-    """Writes the file at `path`. Nothing else may write it meanwhile, and only one thread at a time may call."""
+    """Writer for the file at `path`. It must be the file's only writer, and is not thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        # The padded parts that are on disk. None before the first write and after a failed one.
         self._stored: list[bytes] | None = None
-        """The disk has these padded parts. It is None before the first write, and after one that has failed."""
 
     def write(self, parts: Sequence[bytes]) -> None:
-        """Store `parts` durably, each followed by blanks and a newline up to the end of a sector.
+        """Store `parts` durably, each padded to the end of a sector with spaces and a newline.
 
-        A crash leaves each part whole. If there are as many parts as before, it may leave some old and some new, so
+        A crash never tears a part. If the number of parts is unchanged, a crash may leave some old and some new, so
         every such mixture must be valid content.
 
         Raises:
-            StorageRefusal: The file cannot be written. The subclass says why.
+            StorageRefusal: The file cannot be written. The subclass indicates why.
         """
         padded = [_padded(part) for part in parts]
         stored = self._stored

@@ -1,30 +1,29 @@
-"""Encodes and decodes the format of the log. This module does no input or output.
+"""Encoding and decoding of the log's on-disk format. This module does no I/O.
 
-The log consists of numbered *frames* in *segments*. A segment is a file of a fixed length, which is filled with zeros
-before it is used.
+The log consists of numbered *frames* in *segments*. A segment is a fixed-length file that is filled with zeros before
+use.
 
     segment   frames, then zeros
     frame     a mark (1), length of the payload (4), its CRC-32 (4), sequence number (8), CRC-32 of these seventeen
               bytes (4); the payload, a msgpack array of records; a mark (1); all numbers big-endian
 
-Frames are numbered through all segments without a gap, and a segment is named by the number of its first frame. That
-frame has a single record, which is the log's state before it:
-`["segment", index of the first and of the last entry, term, vote, commit index]`. All other records are those of
-`ports.Record`.
+Frames are numbered consecutively across segments, and a segment is named after the number of its first frame. That
+frame has a single record, the state of the log before the segment: `["segment", index of the first and of the last
+entry, term, vote, commit index]`. All other records are those of `ports.Record`.
 
-**Torn or damaged?** A frame is written when the previous one is durable, so only the last frame can be torn, and
-nothing follows it. A disk writes whole sectors, and a killed process leaves a prefix. So a torn frame still has zeros
-in its part of some sector, or no last mark. The marks are not zero, so this also works if only one byte of the frame
-lies in a sector. Any other frame with a wrong checksum was damaged later and is never repaired: a log that takes damage
-for a torn write loses acknowledged entries (Alagappan et al., Protocol-Aware Recovery for Consensus-Based Storage, FAST
-2018).
+**Torn or damaged?** A frame is only written once the previous one is durable, so only the last frame can be torn, and
+nothing follows it. A disk writes whole sectors, and a killed process leaves a prefix. A torn frame therefore either is
+all zeros in its part of some sector, or lacks its final mark. The marks are nonzero, so this works even if only one
+byte of the frame lies in a sector. Any other frame with a bad checksum was damaged later and is never repaired: a log
+that mistakes damage for a torn write loses acknowledged entries (Alagappan et al., Protocol-Aware Recovery for
+Consensus-Based Storage, FAST 2018).
 
-This damage cannot be distinguished from a torn write:
+The following kinds of damage cannot be distinguished from a torn write:
 
-* The last frame decays, and has a whole sector of zeros.
-* The sector with the head of the last frame becomes zeros, together with the frames before it in that sector.
-* Heads become zeros while the last frame is torn, too.
-* Only zeros are left of a segment's end.
+* The last frame is corrupted and has a whole sector of zeros.
+* The sector with the last frame's header is zeroed, along with the earlier frames in that sector.
+* Headers are zeroed while the last frame is also torn.
+* The end of a segment is zeroed entirely.
 """
 
 from __future__ import annotations
@@ -60,11 +59,11 @@ _RECORD_TYPES: Final[dict[str, tuple[tuple[type, ...], ...]]] = {
     "vote": ((int, str), (int, type(None))),
     "commit": ((int,),),
 }
-"""Maps each kind of record to the combinations of types that its values may have."""
+"""The allowed combinations of value types for each kind of record."""
 _START_TYPES: Final = ((int, int, int, str, int), (int, int, int, type(None), int))
 START: Final = "segment"
 SHORTER: Final = ("truncate", "cut", "reset")
-"""Records of these kinds remove entries."""
+"""Record kinds that remove entries."""
 
 
 class Damage(Exception):
@@ -129,10 +128,10 @@ def torn_length(data: bytes, position: SegmentPosition) -> int:
 
 
 def _has_later_frames(data: bytes, position: SegmentPosition, last: int) -> bool:
-    """Return True if later frames follow the one at `position`, whose head and length are lost.
+    """Return True if later frames follow the one at `position`, whose header and length are lost.
 
-    The next heads may be lost, too, so any number counts that can be reached at its place. Unlike frames within a
-    command, real ones go on up to `last`, which is the end of the data.
+    The next headers may be lost too, so accept any sequence number that is plausible at its offset. Unlike frame-like
+    bytes inside a command, real frames continue up to `last`, the end of the data.
     """
     at = data.find(MARK, position.offset + 1)
     while at >= 0:
@@ -226,12 +225,12 @@ class Replay:
         """The offset of the last frame in the last segment."""
         self.last_appended = 0
         """The greatest index of an entry that was appended in the last segment."""
+        # The sequence number expected of the next frame.
         self._next_sequence = 0
-        """The sequence number that the next frame should have."""
+        # The entries read so far. If a segment is missing, only those after it.
         self._entries: list[Entry] = []
-        """The entries that have been read. If a segment is missing, these are only the entries after it."""
+        # The entries read before the first missing segment.
         self._before_gap: list[Entry] = []
-        """These entries were read before the first segment that is missing."""
 
     def image(self) -> LogImage:
         """Return the restored log. Raises `Damage` when a segment with entries is missing."""
@@ -241,7 +240,7 @@ class Replay:
         return LogImage(self._entries, state.term, state.vote, state.commit)
 
     def partial_image(self) -> LogImage:
-        """Return what has been read of a damaged log, up to the damage or to the first segment that is missing."""
+        """Return the readable part of a damaged log, up to the damage or the first missing segment."""
         return LogImage(self._before_gap or self._entries, self.state.term, self.state.vote, self.state.commit)
 
     def add(self, data: bytes, number: int) -> SegmentPosition:
@@ -264,7 +263,7 @@ class Replay:
         return end
 
     def _apply_first_frame(self, records: list[Any], *, follows: bool) -> None:
-        """Check and apply a segment's first frame. `follows` says whether the previous segment is present."""
+        """Check and apply a segment's first frame. `follows` is whether the previous segment is present."""
         if len(records) != 1 or records[0][:1] != [START] or tuple(map(type, records[0][1:])) not in _START_TYPES:
             raise Damage("a segment does not begin with the log's state")
         state = LogState(*records[0][1:])

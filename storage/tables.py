@@ -1,29 +1,29 @@
-"""Stores the tables in LMDB. Only the checkpoint thread writes, and every reader has a consistent view.
+"""Table storage in LMDB. Only the checkpoint thread writes, and every reader has a consistent view.
 
     machine.table     key -> value, as the state machine wrote them: one named database per table
     machine.table@N   recent changes on their way into the table: `runs.py`
     checkpoint        "index"  -> the log index that the tables have reached (8 bytes, big-endian)
-                      "anchor" -> the engine's state there
+                      "anchor" -> the engine's state at that index
                       "log"    -> durable frames of this node's log, as last recorded (8 bytes, big-endian)
                       "runs"   -> see `runs.py`
                       "keys …" -> see `key_files.py`
 
-**Handles.** LMDB's handle of a named database is valid in transactions that began after the creating one had ended. So
-the writer publishes handles and runs after its commit, as a new `StoreState`. A reader takes the state, begins a
-transaction, and starts again if the two do not match. Databases are emptied, never dropped: LMDB would give a dropped
-one's number to the next while readers still use it.
+**Handles.** The handle of a named LMDB database is only valid in transactions that began after the one that created it
+had ended. The writer therefore publishes handles and runs after it commits, as a new `StoreState`. A reader fetches the
+state, begins a transaction, and retries if the two do not match. Databases are emptied but never dropped: LMDB would
+reassign a dropped database's number while readers still use it.
 
-**Upkeep.** Between its jobs, the checkpoint thread sweeps runs (`sweep_pace.py`), and *warms up*: it reads the file
-into the cache (`preloader.py`) and fills the filters (`filters.py`). It does all that in small slices with pauses, so
-that the disk is mostly free for the log and for look-ups. A store that is only opened to be read has no upkeep.
+**Upkeep.** Between jobs, the checkpoint thread sweeps runs (`sweep_pace.py`) and *warms up*: it reads the file into the
+page cache (`preloader.py`) and builds the filters (`filters.py`). It does all this in small slices with pauses, so that
+the disk stays mostly free for the log and for lookups. A store that is opened only for reading does no upkeep.
 
-**Installing a snapshot.** LMDB holds the pages of a transaction in memory, and cannot reuse those that it replaces. So
-a snapshot is written to a new file in small transactions, and that file then takes the place of the old one. The tick
-thread reads the old file until its next `refresh`.
+**Installing a snapshot.** LMDB keeps a transaction's pages in memory, and cannot reuse the ones that it replaces. A
+snapshot is therefore written to a new file in small transactions, and that file then replaces the old one. The tick
+thread keeps reading the old file until its next `refresh`.
 
-**Full disk.** A unit is retried and keeps its place before later ones. An install cannot be retried, because its source
-is consumed, and so it is answered with False. Within the disk reserve, a unit must fit into the file's free pages, so
-an empty commit before it makes all of them usable.
+**Full disk.** A unit is retried and stays ahead of later ones. An install cannot be retried, because its source has
+been consumed, so it completes with False. Within the disk reserve, a unit must fit into the file's free pages, so an
+empty commit is made first to make all of them usable.
 """
 
 from __future__ import annotations
@@ -62,37 +62,37 @@ if TYPE_CHECKING:
 RUNS: Final = b"runs"
 LOG: Final = b"log"
 SCRATCH: Final = b"scratch"
-"""A transaction that has nothing to store writes this key and deletes it, because LMDB commits only after a change."""
+"""Key that an otherwise empty transaction writes and deletes, because LMDB only commits after a change."""
 
 RETRY_SECONDS: Final = 0.1
-"""While the disk is full, a write is tried again at this interval."""
+"""Interval between write retries while the disk is full."""
 RENEWAL_SECONDS: Final = 2.0
-"""Within the disk reserve, a unit waits at most this long for `renew`, because a stopping node no longer calls that."""
+"""How long a unit waits for `renew` within the disk reserve. Bounded, because a stopping node no longer calls it."""
 IDLE_SECONDS: Final = 300.0
-"""After this long without a burst a table is idle, and its runs are swept even if their generation is not full."""
+"""Time without a burst after which a table is idle, and its runs are swept even if their generation is not full."""
 SAMPLE_INTERVAL: Final = 30.0
-"""While a table has runs, its bursts are examined at this interval, to see whether they are still scattered."""
+"""Interval at which the bursts of a table with runs are sampled, to see whether they are still scattered."""
 CLOSE_SECONDS: Final = 5.0
-"""`close` sweeps the runs of small tables for at most this long. The next process sweeps the rest."""
+"""Maximum time that `close` spends sweeping the runs of small tables. The next process sweeps the rest."""
 RECENT_ROWS: Final = 64
-"""A view caches at most this many rows."""
+"""Maximum number of rows that a view caches."""
 RECENT_KEY_BYTES: Final = 16
-"""A row is cached only if its key is shorter than this, as the keys of settings and cursors are."""
+"""Exclusive limit on the key length of a cached row. The keys of settings and cursors are below it."""
 RECENT_VALUE_BYTES: Final = 1024
-"""A row is cached only if its value is no longer than this."""
+"""Maximum value size of a cached row."""
 INSTALL_CHUNKS: Final = 8
-"""One transaction installs this many chunks of a snapshot."""
+"""Number of snapshot chunks installed per transaction."""
 
 logger = logging.getLogger(__name__)
 
 _NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 _Done = Callable[[bool], None]
 _Job = Callable[[], bool]
-"""A job of the checkpoint thread returns False if that thread must end."""
+"""A job for the checkpoint thread. It returns False if the thread must exit."""
 
 
 def _database(env: Environment, name: str, handles: Handles, transaction: Transaction) -> Database:
-    """Return the handle of a database, which is created and added to `handles` if it is absent."""
+    """Return the handle of a database, creating it and adding it to `handles` if necessary."""
     if name not in handles:
         handles[name] = env.database(name, transaction)
     return handles[name]
@@ -109,13 +109,13 @@ def _write_chunks(env: Environment, chunks: Iterator[Chunk]) -> Handles:
 
 
 def read_checkpoint(path: Path) -> tuple[bytes | None, int]:
-    """Return the anchor of tables that are not open, and what `LmdbTableStore.log` would. Raises as `peek` does."""
+    """Return the anchor and the `LmdbTableStore.log` value of tables that are not open. Raises like `peek`."""
     rows = peek(path, CHECKPOINT, [ANCHOR, LOG])
     return rows.get(ANCHOR), int.from_bytes(rows.get(LOG, b""))
 
 
 class LmdbTableStore:
-    """Implements `ports.TableStore`, where the methods are documented, in the directory `path`."""
+    """An implementation of `ports.TableStore` in the directory `path`. The methods are documented on the protocol."""
 
     def __init__(
         self,
@@ -125,36 +125,36 @@ class LmdbTableStore:
         bounds: runs.RunBounds = runs.DEFAULT,
         log: Callable[[], int] | None = None,
     ) -> None:
-        """Open the tables at `path`, or create them. Raises as `Environment` does.
+        """Open the tables at `path`, or create them. Raises the same errors as `Environment`.
 
         `log` returns the number of durable frames of this node's log, and may be called on any thread.
         """
         self.health: Health = "ok"
         self.on_health: Callable[[Health, str], None] = lambda health, reason: None
-        # The kernel reads nothing ahead, because the tables may be larger than the memory.
+        # Disable the kernel's read-ahead, because the tables may be larger than memory.
         self._open_environment = partial(Environment, path, map_bytes, read_ahead=False)
         env = self._open_environment()
         remove_drafts(path)
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._closing = threading.Event()
         self._long_reads = LongReads(path, self._begin_view)
+        # Environments that were replaced by a snapshot but are still open.
         self._replaced: list[Environment] = []
-        """Snapshots have replaced these environments, which are still open."""
+        # Whether a new view would free pages or pick up a new filter, even though it shows the same rows.
         self._is_view_stale = False
-        """This is True if a new view would free pages or have a new filter, although it shows the same rows."""
+        # Set by the first `renew` or unit. By then, a node has applied what its log held at startup.
         self._has_upkeep = False
-        """This is True from the first `renew` or unit on. A node has then applied what its log held at the start."""
+        # Held by the checkpoint thread from the start of a transaction until it has replaced `_state`.
         self._publishing = threading.Lock()
-        """The checkpoint thread holds this lock from the start of a transaction until it has replaced `_state`."""
         self._writer = threading.Thread(target=self._run, name="raftcluster-checkpoint", daemon=True)
         self._count_log_frames = log
         # Only the checkpoint thread changes the following attributes.
         self._bounds = bounds
         self._opened_at = time.monotonic()
+        # For each table, the monotonic time when a burst was last found to be scattered.
         self._last_burst_at: dict[str, float] = {}
-        """Maps tables to the monotonic time at which a burst was last found to be scattered."""
+        # Number of the last commit that was made only to release pages.
         self._releasing_commit = 0
-        """This is the number of the last commit that was made only to release pages."""
         self._sweep_pace = SweepPace(bounds.slice_keys, self._opened_at)
         self._warm_up_pace = WarmUpPace()
         self._key_files = key_files.KeyFiles(path)
@@ -226,7 +226,7 @@ class LmdbTableStore:
             raise self._env.refusal(error) from error
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
-        """Return the last `limit` rows with start <= key < stop, the last one first."""
+        """Return the last `limit` rows with start <= key < stop, in descending key order."""
         try:
             return self._view.scan_back(table, start, stop, limit)
         except LmdbError as error:
@@ -238,7 +238,7 @@ class LmdbTableStore:
 
     def refresh(self) -> None:
         self._view.abort()
-        # While a snapshot is being read, the next call tries again.
+        # If a snapshot is being read, leave this to the next call.
         if self._replaced and self._long_reads.lock.acquire(blocking=False):
             try:
                 self._close_replaced()
@@ -276,7 +276,8 @@ class LmdbTableStore:
     def close(self) -> None:
         """Finish the queued work, sweep runs for up to `CLOSE_SECONDS`, and close.
 
-        Work that a full or failed disk does not take is dropped. Snapshots that are being read end with `Unavailable`.
+        Work that cannot be written because the disk is full or has failed is dropped. Snapshots that are still being
+        read fail with `Unavailable`.
         """
         if not self._closing.is_set():
             self._closing.set()
@@ -311,7 +312,7 @@ class LmdbTableStore:
             self._set_health("failed", f"the checkpoint thread stopped: {error!r}")
 
     def _next_job(self) -> _Job | None:
-        """Do the upkeep that is due until there is a job, and return that."""
+        """Wait for the next job and return it, doing any upkeep that falls due in the meantime."""
         while True:
             pause = self._keep_up() if self._has_upkeep else None
             if not self._sweep_pace.is_late:
@@ -319,7 +320,7 @@ class LmdbTableStore:
                     return get_within(self._queue, pause)
 
     def _keep_up(self) -> float | None:
-        """Do a slice of each kind of upkeep that is due. Return the seconds until the next, or None if all is done."""
+        """Do one slice of each kind of upkeep that is due. Return the seconds until the next, or None if done."""
         due_times = []
         now = time.monotonic()
         if self._sweep_pace.is_late or now >= self._sweep_pace.due_at:
@@ -334,7 +335,7 @@ class LmdbTableStore:
         return max(0.0, min(due_times) - time.monotonic()) if due_times else None
 
     def _warm_up(self) -> None:
-        """Read a piece of the file into the cache or, after that, a slice of keys into a filter."""
+        """Preload a piece of the file or, once preloading is done, read a slice of keys into a filter."""
         before = ThreadUsage.now()
         if self._preloader.has_work:
             self._preloader.read_piece()
@@ -352,10 +353,10 @@ class LmdbTableStore:
         return True
 
     def _checkpoint(self, unit: Unit, done: _Done) -> bool:
-        """Write `unit`, and try again for as long as the disk is full.
+        """Write `unit`, retrying for as long as the disk is full.
 
-        Returns False if the store is closed meanwhile. The thread must then end, because later units may not be written
-        without this one.
+        Return False if the store is closed in the meantime. The thread must then exit, because later units must not be
+        written without this one.
         """
         while True:
             try:
@@ -372,9 +373,9 @@ class LmdbTableStore:
                 return True
 
     def _release_freed_pages(self) -> None:
-        """Let the next transaction reuse the pages that the last one has freed, so that the file need not grow.
+        """Let the next transaction reuse the pages that the last one freed, so that the file need not grow.
 
-        LMDB keeps them until there is a further commit, and until no reader has a view from before that commit.
+        LMDB holds on to them until there has been another commit and no reader has a view from before that commit.
         """
         if self._env.usage().commits != self._releasing_commit:
             with self._env.write() as transaction:
@@ -388,7 +389,7 @@ class LmdbTableStore:
                 return
 
     def _write(self, unit: Unit) -> bool:
-        """Write `unit` in one transaction. Returns False if the tables have reached its index already."""
+        """Write `unit` in one transaction. Return False if the tables have already reached its index."""
         with self._publishing:
             handles = dict(self._state.handles)
             generations = dict(self._state.generations)
@@ -415,7 +416,7 @@ class LmdbTableStore:
                         length = self._bounds.full_run(rows)
                         generations[table] = runs.add(transaction, open_database, table, found, changes, most, length)
                         due += runs.due(transaction, handles, generations[table][0], len(changes), most * length)
-                    else:  # Neighbouring keys share pages, so sorting saves page copies.
+                    else:  # Neighboring keys share pages, so sorting saves page copies.
                         runs.put_rows(transaction, handle, list(sorted_rows(changes, b"", None)))
                     self._filter_builder.add(self._state, table, changes)
                 self._set_reached(transaction, self._meta, unit.index, unit.anchor)
@@ -427,7 +428,7 @@ class LmdbTableStore:
         return True
 
     def _is_scattered(self, transaction: Transaction, table: str, handle: Database, changes: Changes) -> bool:
-        """Return True if a burst is scattered. That takes some reads, so a table with runs is only seldom examined."""
+        """Return True if a burst is scattered. Sampling costs reads, so a table with runs is only rechecked rarely."""
         now = time.monotonic()
         last_burst_at = self._last_burst_at.get(table, -math.inf)
         if table in self._state.generations and now - last_burst_at < SAMPLE_INTERVAL:
@@ -438,7 +439,7 @@ class LmdbTableStore:
         return True
 
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
-        """Return how many runs each of two generations of `table` may have, so that databases are left for others."""
+        """Return the maximum runs in each of the two generations of `table`, leaving databases for other tables."""
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
         return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
 
@@ -458,7 +459,7 @@ class LmdbTableStore:
         self._sweep_pace.on_no_slice(now)
 
     def _sweep_before_close(self) -> None:
-        """Sweep the small tables. A large one would not be finished in time, and its next sweep would begin anew."""
+        """Sweep the small tables. A large one would not finish in time, and its next sweep would start over."""
         until = time.monotonic() + CLOSE_SECONDS
         for table in [table for table in self._state.generations if not self._is_large(table)]:
             while table in self._state.generations and time.monotonic() < until:
@@ -466,9 +467,9 @@ class LmdbTableStore:
                     return
 
     def _sweep(self, table: str, keys: int, *, drain: bool = False) -> int:
-        """Move a slice of about `keys` keys from the runs of `table` into it.
+        """Move a slice of about `keys` keys from the runs of `table` into the table.
 
-        Returns the number of keys, but at least 1. Returns 0 if there is no space.
+        Return the number of keys moved, but at least 1, or 0 if there is no space.
         """
         generations = dict(self._state.generations)
         oldest, *newer = generations[table]
@@ -499,7 +500,7 @@ class LmdbTableStore:
     def _install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: _Done) -> bool:
         """Install a snapshot, and call `done` with the outcome.
 
-        Returns False if the thread must end, because the disk has failed or the store was closed while the disk was
+        Return False if the thread must exit, because the disk has failed or the store was closed while the disk was
         full.
         """
         installed = False
@@ -521,7 +522,7 @@ class LmdbTableStore:
         return True
 
     def _replace(self, index: int, anchor: bytes, chunks: Iterable[Chunk]) -> bool:
-        """Put a file with these rows in the place of the tables. Returns False if that would turn the index back."""
+        """Replace the tables with a new file of these rows. Return False if the index would move backward."""
         old = self._env
         with old.reading() as transaction:
             before = read_reached(transaction, self._meta)
@@ -572,7 +573,7 @@ class LmdbTableStore:
     # --- handles and views
 
     def _load_state(self, env: Environment) -> StoreState:
-        """Return the state that the last process has left. This reads the keys of all runs, to fill their indexes."""
+        """Load the state that the previous process left. This reads the keys of all runs to build their indexes."""
         handles = {name: env.database(name) for name in env.names()}
         state = StoreState(env, handles, {}, None, {})
         with env.reading() as transaction:
@@ -600,7 +601,7 @@ class LmdbTableStore:
         return loaded
 
     def _begin_view(self) -> View:
-        """Begin a read transaction, with the handles and runs of exactly what it sees."""
+        """Begin a read transaction, and pair it with exactly the handles and runs that it sees."""
         try:
             while True:
                 state = self._state

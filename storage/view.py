@@ -1,4 +1,4 @@
-"""Shows one durable state of the tables, with their runs, in a read transaction of LMDB."""
+"""A read-only view of one durable state of the tables and their runs, backed by an LMDB read transaction."""
 
 from __future__ import annotations
 
@@ -26,43 +26,43 @@ INDEX: Final = b"index"
 ANCHOR: Final = b"anchor"
 
 PAGING_ROWS: Final = 100
-"""A scan of a large table for this many rows or more, and without an end, is taken for a page of a longer read."""
+"""Minimum row limit at which an open-ended scan of a large table is treated as one page of a longer read."""
 PAGING_TABLE_ROWS: Final = 100_000
-"""A table counts as large for that with this many rows."""
+"""Number of rows at which a table counts as large for `PAGING_ROWS`."""
 SAMPLE_ROWS: Final = 256
-"""The size of a table is estimated from this many of its rows."""
+"""Number of rows sampled to estimate the size of a table."""
 ROW_WIRE_BYTES: Final = 5
-"""In a snapshot, a small row takes this many bytes beside its key and its value."""
+"""Overhead of a small row in a snapshot, in addition to its key and value."""
 
 
 class StoreState(NamedTuple):
-    """Describes the databases as a transaction of the checkpoint thread has left them."""
+    """The state of the databases after a transaction of the checkpoint thread."""
 
     env: Environment
     handles: Handles
     generations: Generations
     row: bytes | None
-    """The stored form of the generations, by which a reader checks that its transaction sees them."""
+    """The stored form of `generations`. A reader compares it to check that its transaction sees the same ones."""
     filters: dict[str, BloomFilter]
-    """Maps tables to their filters.
+    """The Bloom filter of each table that has one.
 
-    Each has all keys of its table and its runs, and may have those of the next unit.
+    A filter contains all keys of its table and the table's runs, and may also contain those of the next unit.
     """
 
 
 class _Paging(NamedTuple):
-    """Holds the last page of a long read, which the next one continues."""
+    """The last page of a long read, kept so that the next page can continue from it."""
 
     table: str
     rows: list[Row]
-    """These rows have been read. The caller may have used only the first of them."""
+    """The rows already read. The caller may not have used all of them."""
     later_rows: Iterator[Row]
 
 
 class View:
-    """Shows one durable state of the tables, in a read transaction.
+    """One durable state of the tables, as seen by a read transaction.
 
-    Only one thread at a time may use it. It leaves LMDB's errors for the store to translate.
+    Only one thread at a time may use it. LMDB's errors propagate, for the store to translate.
     """
 
     def __init__(self, transaction: Transaction, state: StoreState) -> None:
@@ -71,27 +71,26 @@ class View:
         self.handles = handles
         self.transaction = transaction
         self.commits = transaction.id()
-        """The view shows the file as it was after this many commits."""
+        """Number of commits to the file that this view reflects."""
         self.filters = state.filters
         self.generations = {
             table: [(each.index, [handles[run] for run in each.runs]) for each in reversed(found)]
             for table, found in state.generations.items()
         }
-        """Maps each table that has runs to its generations, the newest first. In each, the oldest run comes first."""
+        """The generations of each table that has runs, newest first. Within a generation, runs are oldest first."""
         self._state = state
         self._paging: _Paging | None = None
         self.finders: dict[str, Finder] = {}
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
-        """Caches small rows, because each log entry reads the same few, and a view never changes."""
+        """Cache of small rows. Each log entry reads the same few, and a view never changes."""
+        # For each table, a key range known to be empty: from the start of its last scan to the next key, or to None for
+        # the end of the table. Each log entry scans several tables for expired rows, usually within such a gap.
         self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
-        """Maps a table to a range without rows: from the start of its last scan to the next key, or None for its end.
-
-        Each log entry looks for expired rows in several tables, and mostly that range lies within such a gap.
-        """
         self.first_keys: dict[str, bytes] = {}
-        """Maps a table with runs to its first key, once a scan has begun at the table's start.
+        """The first key of each table with runs, cached once a scan has started at the beginning of the table.
 
-        The rows that were taken from the head of a queue stay in its runs for long, and a scan would pass them all.
+        Rows removed from the head of a queue stay in its runs for a long time, and each scan would have to skip them
+        all.
         """
         self.reached = read_reached(transaction, handles[CHECKPOINT])
         """The log index and the anchor of the newest unit that this view shows, or None if there is no unit."""
@@ -120,10 +119,10 @@ class View:
         rows = chain(first, rows) if first else iter(())
         if stop is not None:
             rows = takewhile(lambda row: row[0] < stop, rows)
-        return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may give infinity.
+        return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may pass infinity.
 
     def _is_page(self, table: str, start: bytes, limit: int) -> bool:
-        """Return True if a scan without an end is probably one of many that read a large table from end to end."""
+        """Return True if an open-ended scan is probably one of many that page through a large table."""
         is_usual = type(start) is bytes and len(start) <= limits.KEY_BYTES and type(limit) is int
         return (
             is_usual
@@ -132,12 +131,12 @@ class View:
         )
 
     def _page(self, table: str, start: bytes, limit: int) -> list[Row]:
-        """Return `limit` rows from `start` on, with the cursors of the last page if this one continues it.
+        """Return `limit` rows starting at `start`, reusing the last page's cursors if this page continues it.
 
-        New cursors would have to find their place in each run, and their read-ahead would begin small again.
+        New cursors would have to seek in every run, and their read-ahead window would start small again.
         """
         last = self._paging
-        self._paging = None  # After an error, the cursors are at an unknown place.
+        self._paging = None  # After an error, the cursors' positions are unknown.
         if last is not None and last.table == table and last.rows[0][0] <= start <= last.rows[-1][0] + b"\0":
             rows = last.rows[bisect_left(last.rows, start, key=itemgetter(0)) :]
             later_rows = last.later_rows
@@ -152,7 +151,7 @@ class View:
     def _is_in_gap(self, table: str, start: bytes, stop: bytes | None) -> bool:
         """Return True if the last scan has shown that the table has no row with start <= key < stop."""
         if table not in self._gaps or type(start) is not bytes or type(stop) is not bytes:
-            return False  # Some binary types fail in a scan, and must do so on every node, whatever it remembers.
+            return False  # Some bytes-like types fail in a scan, and must fail on every node, whatever is cached.
         gap_start, next_key = self._gaps[table]
         return gap_start <= start and (next_key is None or stop <= next_key)
 
@@ -176,7 +175,7 @@ class View:
         return runs.table_rows(rows_of(table), [rows_of(run) for run in reversed(oldest_first)])
 
     def _runs_of(self, table: str) -> list[Database]:
-        """Return the runs of the table, the newest first."""
+        """Return the table's runs, newest first."""
         return [run for _, each in self.generations.get(table, ()) for run in reversed(each)]
 
     def counts(self) -> Mapping[str, int]:
@@ -188,7 +187,7 @@ class View:
         }
 
     def estimate_bytes(self, table: str) -> int:
-        """Return about how many bytes the table takes in a snapshot. A row that is also in a run counts twice."""
+        """Estimate the table's size in a snapshot, in bytes. A row that is also in a run counts twice."""
         sample = take_rows(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
         if not sample:
             return 0
@@ -200,7 +199,7 @@ class View:
 
 
 def take_rows(rows: Iterator[Row], most_bytes: int) -> list[Row]:
-    """Return the next `rows`, up to the one with which they reach `most_bytes`."""
+    """Take rows from `rows`, up to and including the one that brings their total size to `most_bytes`."""
     taken: list[Row] = []
     size = 0
     for row in rows:

@@ -1,7 +1,7 @@
-"""Leaves most of the disk to the look-ups while a store reads its file and fills its filters.
+"""Throttles a store's warm-up (preloading and building filters), so that most of the disk is left for lookups.
 
-A share of the time alone would not do that. A cloud volume answers quickly until its quota is used up, and then lets
-every reader wait. So the reads and their bytes are limited, too, to a third of what a usual volume allows.
+Limiting the share of time is not enough. A cloud volume responds quickly until its quota is used up, and then makes
+every reader wait. Reads and bytes per second are therefore limited too, to a third of what a typical volume allows.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ TIME_SHARE: Final = 1 / 3
 READS_PER_SECOND: Final = 1_000
 BYTES_PER_SECOND: Final = 40_000_000
 IDLE_SECONDS: Final = 1.0
-"""A node is idle while its log has not grown for this long."""
+"""Time without log growth after which a node counts as idle."""
 IDLE_TIME_SHARE: Final = 5 / 6
-"""An idle node takes this share of the time, and has no limit on reads and bytes."""
+"""Share of the time that the warm-up may use on an idle node, where reads and bytes are not limited."""
 _BLOCK_BYTES: Final = 512
 
 
 class ThreadUsage(NamedTuple):
-    """Says what a thread has read from disks up to a monotonic time."""
+    """A thread's cumulative disk reads as of a monotonic time."""
 
     time: float
     reads: int
@@ -36,7 +36,7 @@ class ThreadUsage(NamedTuple):
 
 
 class WarmUpPace:
-    """Says when the next slice of the warm-up is due."""
+    """Decides when the next slice of the warm-up is due."""
 
     def __init__(self) -> None:
         self.due_at = 0.0
@@ -44,7 +44,7 @@ class WarmUpPace:
         self._idle_at = 0.0
 
     def on_slice(self, before: ThreadUsage, after: ThreadUsage, log_frames: int) -> None:
-        """Note a slice, after which the node's log has this many frames."""
+        """Record a slice and schedule the next. `log_frames` is the current number of frames in the node's log."""
         if log_frames != self._log_frames:
             self._log_frames = log_frames
             self._idle_at = after.time + IDLE_SECONDS
