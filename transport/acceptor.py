@@ -1,4 +1,4 @@
-"""Serves incoming connections: it authenticates the peer, exchanges hellos, and runs the service that is asked for."""
+"""Handling of incoming connections: authenticate the peer, exchange hellos, and run the requested service."""
 
 from __future__ import annotations
 
@@ -21,25 +21,24 @@ from raftcluster.transport.tls import Credentials, PeerCertificate
 from raftcluster.transport.trust import PeerConnection, Trust
 
 _ADDRESSES: Final = 1_024
-"""A `RateLimiter` remembers at most this many addresses."""
+"""Maximum number of addresses that a `RateLimiter` tracks."""
 _UNAUTHENTICATED: Final = "unauthenticated"
-"""Peers without a certificate use the slots of this name, so that they cannot take those of the members."""
+"""Name of the slot pool for peers without a certificate, kept separate so that they cannot use up members' slots."""
 
 
 Handlers = Mapping[str, Callable[[Stream], None]]
-"""Maps each kind of connection, such as those in `handshake.KINDS`, to the function that serves it.
+"""The handler for each kind of connection, such as those in `handshake.KINDS`.
 
-A handler runs on the stream's own thread, and as many run at once as the kind has slots. A handler may block, but only
-with a deadline. The stream is closed when the handler returns or raises.
+A handler runs on the stream's own thread, and the kind's number of slots limits how many run concurrently. A handler
+may block, but only with a deadline. The stream is closed when the handler returns or raises.
 
-`stream.peer` is the authenticated member. For `JOIN` it is "" if the peer has no member's certificate. Nothing that
-such a peer sends is authenticated, each of its frames has at most `HELLO_BYTES`, and the exchange ends after
-`JOIN_SECONDS`.
+`stream.peer` is the authenticated member. For `JOIN`, it is "" if the peer has no member certificate. Nothing that such
+a peer sends is authenticated, its frames are limited to `HELLO_BYTES`, and the exchange times out after `JOIN_SECONDS`.
 """
 
 
 class Acceptor:
-    """Authenticates the connections of `Listener`. It passes links to `on_link`, and other streams to handlers."""
+    """Authenticates connections from `Listener`, and passes links to `on_link` and other streams to their handlers."""
 
     def __init__(
         self,
@@ -48,10 +47,13 @@ class Acceptor:
         on_link: Callable[[PeerConnection], None],
         check_instance: Callable[[PeerConnection, float], None],
     ) -> None:
-        """`check_instance(connection, deadline)` raises `Refused` for a copy of a linked member."""
+        """Set up the acceptor.
+
+        `check_instance(connection, deadline)` raises `Refused` if the connection is from a clone of a linked member.
+        """
         self._check_instance = check_instance
         self.handlers: Handlers = {}
-        """The handlers must be set before the first connection. A kind without a handler is refused."""
+        """Handlers by kind. Must be set before the first connection. A kind without a handler is refused."""
         self._trust = trust
         self._log = log
         self._on_link = on_link
@@ -63,20 +65,20 @@ class Acceptor:
             _UNAUTHENTICATED: limits.JOIN_STREAMS,
         }
         self._streams: WeakSet[Stream] = WeakSet()
+        # Each member's newest snapshot stream.
         self._snapshots: dict[str, Stream] = {}
-        """Maps each member to its newest snapshot stream."""
         self._rate = RateLimiter(limits.JOIN_BURST, limits.JOIN_PER_SECOND)
         self._lock = threading.Lock()
         self._closed = False
 
     def add_slots(self, slots: Mapping[str, int]) -> None:
-        """Say how many connections of further kinds are served at once. Call this before the first connection."""
+        """Set the concurrency limits for additional kinds of connection. Call this before the first connection."""
         self._free_slots |= slots
 
     def serve(self, sock: Socket, host: str, on_authenticated: Callable[[], None]) -> None:
         """Serve a new connection from `host` until it ends.
 
-        `on_authenticated` is called after the handshake. Errors of the peer are logged.
+        `on_authenticated` is called after the handshake. Errors caused by the peer are logged.
         """
         deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
         credentials = self._trust.credentials
@@ -110,13 +112,13 @@ class Acceptor:
             raise
 
     def track(self, stream: Stream) -> None:
-        """Watch a stream that this node has opened, to end it when its peer is removed or the transport is closed."""
+        """Track an outgoing stream, so that it is aborted when its peer is removed or the transport is closed."""
         with self._lock:
             self._streams.add(stream)
         self.revalidate()
 
     def revalidate(self) -> None:
-        """End the streams of peers that are not members any more, or whose key is not pinned any more."""
+        """Abort the streams of peers that are no longer members, or whose key is no longer pinned."""
         with self._lock:
             streams = list(self._streams)
         for stream in streams:
@@ -130,7 +132,7 @@ class Acceptor:
                 stream.abort()
 
     def close(self) -> None:
-        """End all streams, including those that are still being accepted."""
+        """Abort all streams, including those that are still being accepted."""
         self._closed = True
         self.revalidate()
 
@@ -159,7 +161,7 @@ class Acceptor:
         if not self._rate.take(host):
             raise Refused("rate", "too many connections without a certificate", remedy="wait some seconds")
         ours = self._trust.hello(JOIN)
-        ours.pop(handshake.ROSTER, None)  # Guesses of the secret could be tested against it.
+        ours.pop(handshake.ROSTER, None)  # An attacker could use it to test guesses of the secret.
         stream.send({**ours, "root": credentials.root}, deadline - time.monotonic())
         stream.ends = time.monotonic() + limits.JOIN_SECONDS
         theirs = stream.receive(deadline - time.monotonic())
@@ -179,10 +181,10 @@ class Acceptor:
             older = self._snapshots.get(stream.peer) if kind == SNAPSHOT else None
             if kind == SNAPSHOT:
                 self._snapshots[stream.peer] = stream
-        if older is not None:  # As with links, a member's newest stream counts: no member can take all slots.
+        if older is not None:  # As with links, the newest stream wins, so that no member can take all slots.
             older.abort()
         try:
-            self.revalidate()  # The members may have changed between the peer's admission and now.
+            self.revalidate()  # The membership may have changed since the peer was admitted.
             yield
         finally:
             with self._lock:
@@ -197,14 +199,14 @@ class Acceptor:
 
     def _log_refusal(self, stream: Stream, refused: Refused) -> None:
         name = self._trust.label(stream.peer or refused.subject)
-        host = host_of(stream.address) or "?"  # The port is left out, because it differs for each connection.
+        host = host_of(stream.address) or "?"  # Omit the port, which differs for each connection.
         self._log.note(f"{name} from {host}" if name else host, refused)
 
 
 class RateLimiter:
-    """Limits the rate for each key with a token bucket.
+    """A rate limiter with one token bucket per key. Thread-safe.
 
-    The least recently used keys are forgotten. Any thread may use it.
+    The least recently used keys are evicted.
     """
 
     def __init__(self, burst: float, per_second: float, clock: Callable[[], float] = time.monotonic) -> None:

@@ -1,17 +1,18 @@
-"""Makes and verifies keys, certificate requests, certificates and join tokens.
+"""Creation and verification of keys, certificate requests, certificates and join tokens.
 
 This is the only module that imports `cryptography`.
 
 A cluster has one root per generation. `issue` creates it in a child process (`mint.py`), and the root's private key
-exists nowhere else. The contents of a certificate are decided here alone: of a request only the public key is used,
-once its signature is verified.
+exists nowhere else. This module alone decides what a certificate contains: only the public key is taken from a request,
+after the request's signature is verified.
 
 * A root has the cluster's id and the generation in its subject, and `pathlen` 0. It may only sign certificates, and is
   valid for 100 days.
-* A leaf has an empty subject and one subject alternative name (`SubjectId`), and serves clients and servers. It is
-  valid for 90 days, so that no leaf outlives its root.
+* A leaf has an empty subject and one subject alternative name (`SubjectId`), and works for both client and server
+  authentication. It is valid for 90 days, so that no leaf outlives its root.
 
-Any thread may call these functions. Each depends on its arguments alone, and on the clock where `at` is not given.
+These functions may be called from any thread. Each depends only on its arguments, and on the clock if `at` is not
+given.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from raftcluster.transport.ports import SubjectId
 ROOT_DAYS: Final = 100
 LEAF_DAYS: Final = 90
 BACKDATED: Final = datetime.timedelta(hours=1)
-"""A new certificate is valid from this long ago, so that peers whose clock is behind accept it."""
+"""How far a new certificate is backdated, so that peers whose clocks are behind accept it."""
 
 ORGANISATION: Final = "raftcluster"
 MANIFEST_CONTEXT: Final = b"raftcluster-manifest-v1\0"
-"""A manifest is signed with this prefix. A certificate begins with 0x30, so neither can be taken for the other."""
+"""Prefix for signing a manifest. A certificate starts with 0x30, so neither can be mistaken for the other."""
 
 _ROOT_NAME: Final = (NameOID.ORGANIZATION_NAME, NameOID.COMMON_NAME, NameOID.SERIAL_NUMBER)
 _PEM: Final = serialization.Encoding.PEM
@@ -58,41 +59,41 @@ _MALFORMED: Final = (
     x509.DuplicateExtension,
     x509.UnsupportedGeneralNameType,
 )
-"""`cryptography` raises these errors for malformed input."""
+"""The errors that `cryptography` raises for malformed input."""
 _TOKEN_ID: Final = re.compile(r"[0-9a-f]{16}\Z")
 _TOKEN_INFO: Final = b"raftcluster-token-v1"
 
 
 @dataclass(frozen=True, slots=True)
 class Minted:
-    """Holds the root and the certificates of a new generation. It contains no private key."""
+    """The root and the certificates of a new generation. Contains no private key."""
 
     root_pem: bytes
     certificates: dict[str, bytes]
     """Maps each node's id to its certificate (PEM)."""
     manifest_signature: bytes
-    """The root's signature of the manifest, for `verify_manifest`."""
+    """The root's signature over the manifest, for `verify_manifest`."""
 
 
 # --- keys
 
 
 def new_key() -> bytes:
-    """Return a new EC P-256 private key, as PEM in the format PKCS 8, without encryption."""
+    """Generate an EC P-256 private key, and return it as unencrypted PKCS #8 PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 
 def sign(key_pem: bytes, message: bytes) -> bytes:
-    """Return the signature of `message` by a node's private key (ECDSA, SHA-256).
+    """Sign `message` with a node's private key (ECDSA, SHA-256), and return the signature.
 
-    Begin each kind of message with a prefix of its own.
+    Give each kind of message its own prefix, for domain separation.
     """
     return _parse_key(key_pem).sign(message, ec.ECDSA(hashes.SHA256()))
 
 
 def verify(certificate_pem: bytes, message: bytes, signature: bytes) -> None:
-    """Verify a signature by the key of a certificate. Raises `Rejected`."""
+    """Verify a signature against a certificate's public key. Raises `Rejected`."""
     _verify(_require_p256(_parse_certificate(certificate_pem).public_key()), message, signature)
 
 
@@ -107,7 +108,7 @@ def key_fingerprint(public: bytes) -> bytes:
 
 
 def verify_key(public: bytes, message: bytes, signature: bytes) -> None:
-    """Verify a signature by a public key (DER). Raises `Rejected`."""
+    """Verify a signature against a public key (DER). Raises `Rejected`."""
     try:
         key = serialization.load_der_public_key(public)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
@@ -126,7 +127,7 @@ def key_matches(key_pem: bytes, certificate_pem: bytes) -> bool:
 
 
 def make_request(key_pem: bytes, node_id: str) -> bytes:
-    """Create a certificate request (PEM) for the key. `node_id` is informative: `issue` ignores it."""
+    """Create a certificate request (PEM) for the key. `node_id` is only informational: `issue` ignores it."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id)])
     request = x509.CertificateSigningRequestBuilder().subject_name(name).sign(_parse_key(key_pem), hashes.SHA256())
     return request.public_bytes(_PEM)
@@ -169,7 +170,7 @@ def root_subject(root_pem: bytes) -> tuple[str, int]:
 
 
 def validity(certificate_pem: bytes) -> tuple[datetime.datetime, datetime.datetime]:
-    """Return the first and the last moment at which the certificate is valid, in UTC."""
+    """Return the start and end of the certificate's validity period, in UTC."""
     certificate = _parse_certificate(certificate_pem)
     return certificate.not_valid_before_utc, certificate.not_valid_after_utc
 
@@ -183,9 +184,9 @@ def pem_of(der: bytes) -> bytes:
 
 
 def verify_root(root_pem: bytes, *, at: datetime.datetime | None = None, check_dates: bool = True) -> tuple[str, int]:
-    """Verify the form, the signature and the dates of a root, and return its cluster id and generation.
+    """Verify the form, signature and dates of a root, and return its cluster id and generation.
 
-    The dates must include `at`, which is now by default. Raises `Rejected` if a check fails. Only a token or an
+    The root must be valid at `at`, which defaults to now. Raises `Rejected` if a check fails. Only a token or an
     endorsed manifest proves that this is the root of the intended cluster.
     """
     root = _parse_certificate(root_pem)
@@ -199,10 +200,10 @@ def verify_root(root_pem: bytes, *, at: datetime.datetime | None = None, check_d
 def verify_leaf(
     certificate_pem: bytes, root_pem: bytes, *, at: datetime.datetime | None = None, check_dates: bool = True
 ) -> SubjectId:
-    """Verify the chain of a leaf to `root_pem` and its dates, and return its subject.
+    """Verify that a leaf chains to `root_pem` and is within its dates, and return its subject.
 
-    The dates must include `at`, which is now by default. Raises `Rejected` if a check fails. Among themselves, members
-    turn `check_dates` off; `tls` says why.
+    The certificates must be valid at `at`, which defaults to now. Raises `Rejected` if a check fails. Members turn
+    `check_dates` off among themselves; see `tls` for why.
     """
     cluster_id, generation = verify_root(root_pem, at=at, check_dates=check_dates)
     leaf = _parse_certificate(certificate_pem)
@@ -218,7 +219,7 @@ def verify_leaf(
 
 
 def verify_manifest(root_pem: bytes, manifest: bytes, signature: bytes) -> None:
-    """Verify the root's signature of a manifest. Raises `Rejected`."""
+    """Verify the root's signature over a manifest. Raises `Rejected`."""
     _verify(_require_p256(_parse_certificate(root_pem).public_key()), MANIFEST_CONTEXT + manifest, signature)
 
 
@@ -230,9 +231,9 @@ def issue(
     *,
     at: datetime.datetime | None = None,
 ) -> Minted:
-    """Create a root, and sign with it the manifest and a certificate for each request.
+    """Create a root, and use it to sign the manifest and a certificate for each request.
 
-    `requests` maps each node's id to its request (PEM). Tests give `at` in place of the present time.
+    `requests` maps each node's id to its request (PEM). Tests pass `at` to override the current time.
 
     Call this only in the child process of `mint.py`, whose exit destroys the root's key. Raises `Rejected` for an
     invalid id or request.
@@ -254,9 +255,9 @@ def issue(
 
 
 def self_signed(key_pem: bytes, hosts: Sequence[str], days: int) -> bytes:
-    """Return a web server's certificate (PEM) for these names and addresses.
+    """Return a self-signed web server certificate (PEM) for the given host names and addresses.
 
-    It can sign no other certificate, so a client may trust it as it is.
+    It cannot sign other certificates, so a client can safely trust it directly.
     """
     names: list[x509.GeneralName] = []
     for host in dict.fromkeys(hosts):
@@ -319,15 +320,15 @@ def issue_leaf(
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Token:
-    """A one-time secret for joining. `str` includes the secret, `repr` hides it.
+    """A one-time secret for joining. `str` includes the secret, and `repr` hides it.
 
-    The cluster stores the public key only, so its log does not let anyone join.
+    The cluster stores only the public key, so reading its log does not enable anyone to join.
     """
 
     id: str
     secret: bytes
     root_hash: bytes
-    """The `certificate_hash` of the cluster's root, by which the joining host recognises the cluster."""
+    """The `certificate_hash` of the cluster's root, by which the joining host recognizes the cluster."""
 
     @classmethod
     def new(cls, root_pem: bytes) -> Self:
@@ -336,7 +337,7 @@ class Token:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse a token, ignoring white space around it. Raises `Rejected`; the message never quotes the token."""
+        """Parse a token, ignoring surrounding whitespace. Raises `Rejected`; the message never quotes the token."""
         parts = text.strip().split(".")
         if len(parts) != 4 or parts[0] != "rc1":
             raise _bad_token("it is not of the form rc1.<id>.<secret>.<fingerprint>")
@@ -355,7 +356,7 @@ class Token:
         return self._private_key().public_key().public_bytes_raw()
 
     def sign(self, message: bytes) -> bytes:
-        """Sign `message`, as proof of possessing the token."""
+        """Sign `message`, to prove possession of the token."""
         return self._private_key().sign(message)
 
     def _private_key(self) -> ed25519.Ed25519PrivateKey:
@@ -365,7 +366,7 @@ class Token:
 
 
 def verify_token_signature(public_key: bytes, message: bytes, signature: bytes) -> None:
-    """Verify a signature by the token with this public key. Raises `Rejected`."""
+    """Verify a token's signature against the token's public key. Raises `Rejected`."""
     try:
         ed25519.Ed25519PublicKey.from_public_bytes(public_key).verify(signature, message)
     except (InvalidSignature, ValueError) as error:
@@ -432,7 +433,7 @@ def _parse_request(pem: bytes) -> x509.CertificateSigningRequest:
 
 
 def _parse_certificate(pem: bytes) -> x509.Certificate:
-    """Parse a certificate completely: `cryptography` parses most fields on first access."""
+    """Parse a certificate eagerly, since `cryptography` parses most fields only on first access."""
     try:
         certificate = x509.load_pem_x509_certificate(pem)
         certificate.public_key()

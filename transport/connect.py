@@ -1,6 +1,6 @@
-"""Opens outgoing connections. A member shows its certificate, and a host that wants to join connects without one.
+"""Outgoing connections. A member presents its certificate, and a host that wants to join connects without one.
 
-The argument `origin` is always the host at which the caller listens. `sockets.dial` says how it is used.
+The `origin` argument is always the host that the caller listens on. See `sockets.dial` for how it is used.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def dial_member(
     """Open a connection of `kind` to a member within `HANDSHAKE_SECONDS`. `on_socket` is passed to `sockets.dial`.
 
     Raises `Refused` if either side refuses, and `OSError` or `Unavailable` if the member cannot be reached. Raises
-    `NoReverseLink` if the member takes no link that the smaller id opens.
+    `NoReverseLink` if the member does not accept links from a node with a smaller id.
     """
     peer = trust.peers.get(node_id)
     if peer is None:
@@ -47,7 +47,7 @@ def dial_member(
 
 
 def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
-    """Ask a peer with an untrusted root for its cluster, and raise a clearer `Refused` if it has another or none."""
+    """Ask an untrusted peer for its cluster id, and raise a clearer `Refused` if it is in another cluster or none."""
     try:
         stream = _dial(address, origin, tls.unverified())
     except (Unavailable, Rejected):
@@ -108,13 +108,13 @@ def dial_untrusted(
     origin: str = "",
     on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
 ) -> Stream:
-    """Connect without trusting the server, which is the first step of joining.
+    """Connect without trusting the server. This is the first step of joining.
 
     `stream.greeting["root"]` is the root (PEM) that the server claims to have. Nothing is sent after the TLS handshake
-    unless `hello` is given (see `dial_rooted`). With it, public questions may be asked. Their answers must prove
-    themselves, as endorsed manifests do, or be compared with a token.
+    unless `hello` is given (see `dial_rooted`). With `hello`, the caller may make public queries. The answers must be
+    self-authenticating, as endorsed manifests are, or be checked against a token.
 
-    `on_connecting` receives a function by which another thread can end the attempt. Raises `Unavailable`,
+    `on_connecting` receives a function that another thread can call to abort the attempt. Raises `Unavailable`,
     `LinkRefused`, `FrameError`, or `Rejected` for an invalid certificate.
     """
     stream = _dial(address, origin, tls.unverified(), on_connecting)
@@ -127,9 +127,9 @@ def dial_untrusted(
 
 
 def dial_any_cluster(address: Address, origin: str = "") -> Stream:
-    """Connect to a node of any cluster and product, for a public question.
+    """Connect to a node of any cluster and product, for a public query.
 
-    This node's hello repeats the cluster and the product that the other node states. Raises as `dial_untrusted` does.
+    Our hello echoes the cluster and product that the other node states. Raises the same errors as `dial_untrusted`.
     """
     stream = _dial(address, origin, tls.unverified())
     with _closed_on_error(stream):
@@ -141,10 +141,10 @@ def dial_any_cluster(address: Address, origin: str = "") -> Stream:
 def dial_rooted(
     address: Address, root: bytes, hello: Mapping[str, Any], *, origin: str = "", check_dates: bool = True
 ) -> Stream:
-    """Connect to a node with a certificate of this `root` (PEM), which is the second step of joining.
+    """Connect to a node whose certificate was issued by `root` (PEM). This is the second step of joining.
 
-    `hello` has the joiner's product and schema. `stream.peer` and `stream.peer_certificate` identify the node. A member
-    that asks for readmission turns `check_dates` off. Raises as `dial_untrusted` does.
+    `hello` contains the joiner's product and schema. `stream.peer` and `stream.peer_certificate` identify the node. A
+    member that asks for readmission turns `check_dates` off. Raises the same errors as `dial_untrusted`.
     """
     stream = _dial(address, origin, tls.rooted(root, check_dates=check_dates))
     with _closed_on_error(stream):

@@ -1,8 +1,8 @@
-"""Spaces the dials that nothing waits for, so that they cannot overload a large cluster.
+"""Staggers non-urgent dials, so that they cannot overload a large cluster.
 
-Thirty members have 435 links, and a new generation of certificates replaces them all. If all are dialled at once,
-busy hosts miss the deadlines of the handshakes, and the repeated dials keep them busy for good. Most of those links
-join two observers, and carry no entries. So an observer dials other observers in turns.
+Thirty members have 435 links, and a new generation of certificates replaces them all. If they are all dialed at the
+same time, busy hosts miss their handshake deadlines, and the retries keep them busy indefinitely. Most of those links
+connect two observers and carry no entries, so an observer dials other observers one turn at a time.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Collection
 from typing import Final
 
 TURN_SECONDS: Final = 0.5
-"""A node's dials that wait for a turn are this far apart."""
+"""Minimum interval between a node's staggered dials."""
 
 
 class DialTurns:
-    """Gives out the times at which the dials of one node may begin. Any thread may call it."""
+    """Assigns start times to the dials of one node. Thread-safe."""
 
     def __init__(self) -> None:
         self._unhurried: frozenset[str] = frozenset()
@@ -24,11 +24,11 @@ class DialTurns:
         self._lock = threading.Lock()
 
     def set_unhurried(self, peers: Collection[str]) -> None:
-        """Name the peers whose dials wait for a turn. All others are dialled at once."""
+        """Set the peers whose dials are staggered. All others are dialed immediately."""
         self._unhurried = frozenset(peers)
 
     def take(self, peer: str, now: float) -> float:
-        """Return the time at which the next dial of `peer` may begin, and give no other dial that turn."""
+        """Reserve a turn for the next dial of `peer`, and return the time at which the dial may start."""
         if peer not in self._unhurried:
             return now
         with self._lock:

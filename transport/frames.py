@@ -1,8 +1,7 @@
-"""Encodes and decodes frames. A frame is its length in 4 big-endian bytes, and then one msgpack value of that length.
+"""Message framing. A frame is a 4-byte big-endian length, followed by one msgpack value of that length.
 
-Until the peer is authenticated, a frame has at most `HELLO_BYTES` and its containers at most `HELLO_ITEMS` items.
-Afterwards a frame may have `FRAME_BYTES`. A frame that is too long is refused by its header alone, before memory is
-allocated for it.
+Until the peer is authenticated, a frame is limited to `HELLO_BYTES` and its containers to `HELLO_ITEMS` items. After
+that, the limit is `FRAME_BYTES`. An oversized frame is rejected on its header alone, before memory is allocated for it.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from raftcluster.internal import limits
 HEADER_BYTES: Final = 4
 _LENGTH: Final = struct.Struct(">I")
 _READ_ROOM_BYTES: Final = 16 * limits.KIB
-"""Each read gets at least this much space, which is enough for a whole TLS record."""
+"""Minimum buffer space for each read: enough for a whole TLS record."""
 _INITIAL_BUFFER_BYTES: Final = 2 * _READ_ROOM_BYTES
 _KEPT_BUFFER_BYTES: Final = 256 * limits.KIB  # Larger buffers are released after use.
 
@@ -33,9 +32,9 @@ def encode(value: Value) -> bytes:
 
 
 class Decoder:
-    """Decodes frames as their bytes arrive. Read into `room()`, call `advance(count)`, and then take `values()`.
+    """An incremental frame decoder. Read into `room()`, call `advance(count)`, and then iterate over `values()`.
 
-    The buffer holds at most one unfinished frame and one read. After a `FrameError` the connection must be closed.
+    The buffer holds at most one incomplete frame and one read. After a `FrameError`, the connection must be closed.
     """
 
     def __init__(self, limit_bytes: int = limits.HELLO_BYTES, items: int | None = limits.HELLO_ITEMS) -> None:
@@ -43,29 +42,29 @@ class Decoder:
         self._items = items
         self._buffer = bytearray(_INITIAL_BUFFER_BYTES)
         self._view = memoryview(self._buffer)
+        # Offset of the first undecoded frame in the buffer.
         self._start = 0
-        """The first frame that is not decoded yet begins at this offset of the buffer."""
+        # Offset just past the received bytes.
         self._end = 0
-        """The received bytes end at this offset of the buffer."""
 
     def lift_limits(self) -> None:
-        """Accept frames of up to `FRAME_BYTES` from now on. Call this once the peer is authenticated."""
+        """Raise the frame size limit to `FRAME_BYTES`. Call this once the peer is authenticated."""
         self._limit = limits.FRAME_BYTES
         self._items = None
 
     @property
     def unfinished(self) -> bool:
-        """True when a part of a frame is buffered."""
+        """Whether part of a frame is buffered."""
         return self._end > self._start
 
     def room(self) -> memoryview:
-        """Return the buffer for the next read. It is valid until the next call of any method."""
+        """Return the buffer for the next read. It is only valid until the next method call."""
         if len(self._buffer) - self._end < _READ_ROOM_BYTES:
             self._make_room()
         return self._view[self._end :]
 
     def advance(self, count: int) -> None:
-        """Note that `count` bytes have been read into `room()`."""
+        """Record that `count` bytes were read into `room()`."""
         self._end += count
 
     def values(self) -> Iterator[Value]:
@@ -84,7 +83,7 @@ class Decoder:
             yield value
 
     def trim(self) -> None:
-        """Return to a small buffer if a large frame has enlarged it, and it is empty now."""
+        """Shrink the buffer if a large frame enlarged it and it is now empty."""
         if not self.unfinished and len(self._buffer) > _KEPT_BUFFER_BYTES:
             self._buffer = bytearray(_INITIAL_BUFFER_BYTES)
             self._view = memoryview(self._buffer)
@@ -99,9 +98,9 @@ class Decoder:
         return length
 
     def _make_room(self) -> None:
-        """Move the unfinished frame to the front, and double the buffer until half of it is free.
+        """Move the incomplete frame to the front, and double the buffer until half of it is free.
 
-        The doubling keeps the cost of copying at amortised O(1).
+        Doubling keeps the cost of copying at amortized O(1).
         """
         held = self._end - self._start
         size = max(len(self._buffer), HEADER_BYTES + (self._first_frame_length() or 0) + _READ_ROOM_BYTES)

@@ -1,7 +1,8 @@
-"""Makes and checks the *hello*, which is the first frame that each side sends. This module does no input or output.
+"""Building and checking the *hello*, the first frame that each side sends. This module does no I/O.
 
-A hello states protocol, cluster, product, schema and kind of connection. The peer's identity comes from its certificate
-(`admit`), never from the hello. A refusal is sent as a frame of its own, so that both sides log the same reason.
+A hello states the protocol, cluster, product, schema and kind of connection. The peer's identity comes from its
+certificate (`admit`), never from the hello. A refusal is sent as a separate frame, so that both sides log the same
+reason.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from raftcluster.transport.refusals import REASONS, Refused
 
 PROTOCOL: Final = 1
 PROTOCOL_OLDEST: Final = 1
-"""The oldest protocol version that this node speaks. An upgrade node by node needs that of the previous release."""
+"""The oldest protocol version that this node speaks. Rolling upgrades need the previous release's version."""
 
 RAFT: Final = "raft"
 SNAPSHOT: Final = "snapshot"
@@ -23,34 +24,34 @@ VERIFY: Final = "verify"
 STATUS: Final = "status"
 JOIN: Final = "join"
 MEMBERS: Final = (RAFT, SNAPSHOT, VERIFY, STATUS)
-"""The core's kinds of connection that need a member's certificate. Those of extensions need one, too."""
+"""The core's connection kinds that require a member certificate. Extensions' kinds require one too."""
 KINDS: Final = (*MEMBERS, JOIN)
 REVERSE: Final = {"kind": JOIN, "link": True}
-"""These fields are in the hello of a link that the smaller id opens.
+"""Hello fields that request a link when the dialer has the smaller id.
 
-A node that takes no such link would log a refusal if the kind were `RAFT`. To these fields it answers with a `JOIN`
-stream, which is closed unused.
+A node that does not support such links would log a refusal if the kind were `RAFT`. With these fields, it responds with
+a `JOIN` stream instead, which is closed unused.
 """
 NO_CLUSTER: Final = "00000000-0000-0000-0000-000000000000"
-"""A host that has no node yet names this cluster id in its hello."""
+"""The cluster id in the hello of a host that has no node yet."""
 INSTANCE: Final = "instance"
-"""This field of the hello is drawn at random at each start, so that peers can distinguish a node from a copy of it."""
+"""Hello field with a random value chosen at each startup, so that peers can tell a node from a clone of it."""
 ROSTER: Final = "roster"
-"""This field of the hello is a digest of the settings with which the node admits hosts. Only members are sent it."""
+"""Hello field with a digest of the settings by which the node admits hosts. It is only sent to members."""
 
 _TEXT_CHARACTERS: Final = 500
-"""A peer's text is cut to this length before it goes into a log or an error."""
+"""Length to which a string from a peer is truncated before it goes into a log or an error."""
 NAME_THE_APP: Final = "on the command line, name a program's own classes and product with --app MODULE:NAME"
-"""This ends the remedy of a refusal for other state machines or another product."""
+"""Closing hint in the remedy for a product or schema mismatch."""
 
 
 def hello(cluster_id: str, kind: str, about: Mapping[str, Any]) -> dict[str, Value]:
     """Return this node's hello.
 
-    `about` has the embedder's `product` ("name/version"), its `schema` (a version for each machine), and whatever else
-    peers shall know of this node. It cannot override the transport's own fields.
+    `about` contains the application's `product` ("name/version"), its `schema` (a version for each machine), and
+    anything else that peers should know about this node. It cannot override the transport's own fields.
 
-    While the cluster's product is being renamed, `products` has the names that are valid.
+    While the cluster's product is being renamed, `products` lists the valid names.
     """
     return {
         "product": "raftcluster",
@@ -64,7 +65,7 @@ def hello(cluster_id: str, kind: str, about: Mapping[str, Any]) -> dict[str, Val
 
 
 def check_hello(ours: Mapping[str, Any], theirs: Value, kinds: Collection[str]) -> dict[str, Value]:
-    """Return the peer's hello if it is compatible. Raises `Refused`, with a reason of its own for each difference."""
+    """Return the peer's hello if it is compatible. Raises `Refused`, with a distinct reason for each mismatch."""
     if isinstance(theirs, dict) and "refused" in theirs:
         raise refusal(theirs)
     if not (
@@ -111,10 +112,10 @@ def check_hello(ours: Mapping[str, Any], theirs: Value, kinds: Collection[str]) 
 
 
 def differing_machines(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> list[Any]:
-    """Return the state machines for which the nodes with these hellos must not link.
+    """Return the state machines whose schema mismatch prevents the nodes with these hellos from linking.
 
-    A machine's `schema` may differ only while one node is still `migrating` to what the other one has `migrated` to.
-    `migrating` maps a machine to its coming schema, or to None if it is being removed. `migrated` is a list of
+    A machine's `schema` may differ only while one node is still `migrating` to what the other has `migrated` to.
+    `migrating` maps a machine to its upcoming schema, or to None if it is being removed. `migrated` is a list of
     machines.
     """
     mine = ours["schema"]
@@ -173,18 +174,18 @@ def admit(
 
 
 def check_direction(dialler: str, acceptor: str, label: Callable[[str], str] = str) -> None:
-    """Raise `Refused` unless the dialler has the greater id. The other member must ask for a link with `REVERSE`."""
+    """Raise `Refused` unless the dialer has the greater id. A member with the smaller id must use `REVERSE`."""
     if dialler <= acceptor:
         raise Refused("direction", f"{label(dialler)} is dialled by its peer, not the other way round", subject=dialler)
 
 
 def is_reverse(theirs: Value) -> bool:
-    """Return True for a hello that asks for a link by `REVERSE`."""
+    """Return True if the hello requests a link with the `REVERSE` fields."""
     return isinstance(theirs, dict) and REVERSE.items() <= theirs.items()
 
 
 def printable(value: object) -> str:
-    """Return a peer's text shortened and without control characters, or "" if `value` is not text."""
+    """Return a peer's string, truncated and with control characters replaced, or "" if `value` is not a string."""
     return "".join(c if c.isprintable() else "?" for c in value[:_TEXT_CHARACTERS]) if isinstance(value, str) else ""
 
 
@@ -197,7 +198,7 @@ def _product_name(product: str) -> str:
 
 
 def _valid_products(hello: Mapping[str, Any]) -> set[str]:
-    """Return the product names that a hello declares valid. Its sender may know of a renaming that its peer missed."""
+    """Return the product names that a hello declares valid. Its sender may know of a rename that its peer missed."""
     names = hello.get("products")
     return {each for each in names if isinstance(each, str)} if isinstance(names, list) else set()
 

@@ -1,7 +1,7 @@
-"""Chooses the Python interpreter for the process that signs certificates (`mint.py`), and shows it its packages.
+"""Selects the Python interpreter for the process that signs certificates (`mint.py`), and sets up its import path.
 
-`sys.executable` alone is not enough. In uWSGI or a frozen program it is no Python, and in isolated mode it does not
-find packages that were installed with `pip install --target` or `--user`.
+`sys.executable` alone is not enough. Under uWSGI or in a frozen application it is not a Python interpreter, and in
+isolated mode it does not find packages that were installed with `pip install --target` or `--user`.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ _chosen: str | None = None
 
 
 def set_interpreter(path: str | os.PathLike[str] | None) -> None:
-    """Name the Python that signs certificates for all nodes of this process, or None for the default.
+    """Set the Python interpreter that signs certificates for all nodes in this process, or None for the default.
 
-    Call this before `init` or `Node.open`. That Python is started without environment variables; if it needs some, name
-    a script that sets them. A Python of this process's version is shown this process's packages, and any other needs
-    raftcluster installed. So does the Python of a frozen program.
+    Call this before `init` or `Node.open`. The interpreter is started without environment variables; if it needs any,
+    pass a wrapper script that sets them. An interpreter of the same Python version as this process can import this
+    process's packages. Any other version needs raftcluster installed, as does the interpreter for a frozen application.
     """
     global _chosen
     _chosen = None if path is None else os.path.abspath(path)
@@ -32,8 +32,8 @@ def set_interpreter(path: str | os.PathLike[str] | None) -> None:
 def executable() -> str:
     """Return the path of the interpreter that signs certificates.
 
-    That is the chosen one, or else this process's, or else that of the installation which is embedded in this process.
-    Raises `Refusal` if there is none.
+    In order of preference, this is the one passed to `set_interpreter`, this process's own, or that of the Python
+    installation embedded in this process. Raises `Refusal` if there is none.
     """
     if _chosen is not None:
         return _chosen
@@ -51,8 +51,8 @@ def executable() -> str:
 def command(program: str) -> list[str]:
     """Return the command that runs `program` in isolated mode.
 
-    The program is shown the folders from which this process has imported the packages for signing. Raises `Refusal` if
-    there is no interpreter.
+    The folders from which this process imported the signing packages are added to the program's `sys.path`. Raises
+    `Refusal` if there is no interpreter.
     """
     prelude = f"""import sys
 if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
@@ -62,12 +62,12 @@ if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:
 
 
 def _package_folders() -> list[str]:
-    """Return the folders from which this process has imported the packages for signing.
+    """Return the folders from which this process imported the packages needed for signing.
 
-    They keep the order of `sys.path`, because a later folder may have another version of an earlier one's package.
+    They are in `sys.path` order, because a later folder may contain another version of an earlier folder's package.
     """
     if getattr(sys, "frozen", False):
-        return []  # The folder of a frozen program has only parts of its packages, which would hide the whole ones.
+        return []  # A frozen application's folder has only partial packages, which would shadow the complete ones.
     found = set()
     for name in _PACKAGES:
         module = sys.modules.get(name)

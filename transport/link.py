@@ -1,4 +1,4 @@
-"""Sends and receives over an established link without blocking. It runs on the tick thread.
+"""Non-blocking sending and receiving over an established link. Runs on the tick thread.
 
 Messages are dicts. Control frames are lists: `[PING, stamp]`, `[PONG, stamp]`, `[RELINK]`.
 """
@@ -20,27 +20,27 @@ from raftcluster.transport.trust import PeerConnection
 PING: Final = 0
 PONG: Final = 1
 RELINK: Final = 2
-"""This control frame asks the end that has dialled to open a new link, with the current certificates."""
+"""Control frame that asks the side that dialed to open a new link with the current certificates."""
 
 READ_BYTES: Final = 256 * limits.KIB
 _WRITE_BYTES: Final = 256 * limits.KIB
-"""At most this much is encrypted at once, because TLS never shrinks a buffer that has grown."""
+"""Maximum number of bytes encrypted in one call, because TLS never shrinks a buffer once it has grown."""
 _DELAYED_ACK_SECONDS: Final = 0.050
-"""A kernel acknowledges a packet within this time, even if the process that is to read it is busy."""
+"""Upper bound on how long a kernel delays its ACK, even if the receiving process is busy."""
 
 
 def line_round_trip(kernel: sockets.RoundTrips, ping: float | None) -> float:
-    """Return the seconds of a round trip on the line itself, without the time for which busy processes wait.
+    """Return the round-trip time of the network path in seconds, excluding delays caused by busy processes.
 
-    That is usually the kernel's least round trip. But the kernel keeps that for minutes after a route has changed or a
-    queue has built up. The present round trip counts when it is longer than a delayed acknowledgement can explain.
+    This is usually the kernel's minimum RTT. However, the kernel keeps that value for minutes after a route has changed
+    or a queue has built up, so the current RTT is used when it is higher than a delayed ACK can explain.
     """
     present = kernel.smoothed if ping is None else min(kernel.smoothed, ping)
     return present if present > kernel.least + _DELAYED_ACK_SECONDS else kernel.least
 
 
 class Link:
-    """Takes over an authenticated connection.
+    """A link to one peer, which takes ownership of an authenticated connection.
 
     Every method raises `OSError` or `RaftclusterError` when the link has failed.
     """
@@ -51,13 +51,13 @@ class Link:
         self.since = time.monotonic()
         self.heard = self.since
         self.confirmed = 0.0
-        """The time at which the last answered ping was sent. It proves that the peer was running after that time."""
+        """When the last answered ping was sent. This proves that the peer was running after that time."""
         self.blocked = False
-        """This is True while the kernel's send buffer is full."""
+        """Whether the kernel's send buffer is full."""
         self.relink_asked = False
-        """This is True if the peer has sent `RELINK`, until the mesh has handled that."""
+        """Whether the peer has sent a `RELINK` that the mesh has not handled yet."""
         self.pending = False
-        """This is True if `receive` has left messages in memory for its next call. epoll does not report those."""
+        """Whether `receive` left messages in memory for its next call. epoll does not report those."""
         self._stream = connection.stream
         self._socket = connection.stream.socket
         self._channel = connection.stream.channel
@@ -67,16 +67,16 @@ class Link:
         self.descriptor = self._socket.fileno()
         self._queue: deque[bytes | memoryview] = deque()
         self.queued = 0
-        """The number of bytes that `send` has accepted and the kernel has not taken yet."""
+        """Number of bytes accepted by `send` but not yet handed to the kernel."""
         self._encrypted = memoryview(b"")
         self._pinged_at = 0.0
         self._asked_at = 0.0  # When the first ping after `heard` was sent, if there has been one.
+        # When the first part of the current incomplete frame arrived, or None if there is no such frame.
         self._begun: float | None = None
-        """The time at which the first part of an unfinished frame arrived, or None if there is no such frame."""
         self._round_trip: float | None = None
         self._distance: float | None = None
         self.line_round_trip = 0.0
-        """A round trip on the line takes this many seconds at present. It is 0 if the kernel does not tell."""
+        """Current round-trip time of the network path in seconds, or 0 if the kernel does not report it."""
         self._measure()
 
     def send(self, frame: bytes) -> bool:
@@ -104,8 +104,8 @@ class Link:
     def receive(self, scratch: memoryview, events: list[Event], now: float) -> None:
         """Append the received messages to `events`.
 
-        One call takes at most `LINK_BURST_MESSAGES` messages, and about `LINK_BURST_BYTES`. If `pending` is set
-        afterwards, call it again without waiting.
+        One call processes at most `LINK_BURST_MESSAGES` messages and about `LINK_BURST_BYTES`. If `pending` is set
+        afterward, call it again without waiting.
         """
         while self._unread:
             self._handle(self._unread.popleft(), events)
@@ -143,7 +143,7 @@ class Link:
         self._begun = (self._begun or now) if decoder.unfinished else None
 
     def is_receiving(self, now: float) -> bool:
-        """Return True while the parts of an unfinished frame keep arriving."""
+        """Return True while parts of an incomplete frame keep arriving."""
         return self._begun is not None and now - self.heard < limits.STALL_SECONDS
 
     def sweep(self, now: float) -> None:
@@ -157,13 +157,13 @@ class Link:
             self._ping(now)
 
     def probe(self, since: float) -> bool:
-        """Return True if the peer has answered a ping that was sent since that time. Send one if none was sent."""
+        """Return True if the peer has answered a ping sent at or after `since`. Send a ping if none was sent since."""
         if self._pinged_at < since:
             self._ping(since)
         return self.confirmed >= since
 
     def silence(self, now: float) -> float:
-        """Return the seconds for which nothing at all has arrived although the peer was pinged."""
+        """Return the seconds since the first ping after which nothing at all has arrived, or 0 if there is none."""
         return now - self._asked_at if self._asked_at > self.heard else 0.0
 
     def _ping(self, now: float) -> None:
@@ -179,21 +179,21 @@ class Link:
             self.line_round_trip = line_round_trip(kernel, self._round_trip)
 
     def ask_relink(self) -> None:
-        """Ask the peer, which dialled, for a new link."""
+        """Ask the peer, which dialed this link, to open a new one."""
         self.send(frames.encode([RELINK]))
 
     def close(self) -> None:
-        """Close the connection; unread and unsent messages are dropped. A further call does no harm."""
+        """Close the connection, dropping unread and unsent messages. Idempotent."""
         self._queue.clear()
         self.queued = 0
-        if not self._encrypted:  # Otherwise the close alert of TLS would stand in the middle of a record.
+        if not self._encrypted:  # Otherwise the TLS close alert would land in the middle of a record.
             self._channel.end()
             with contextlib.suppress(OSError):  # Without the alert, the peer sees the end of the TCP connection.
                 self._socket.send(self._channel.drain(), sockets.NO_SIGNAL)
         self._socket.close()
 
     def info(self, now: float) -> LinkInfo:
-        """Return the link's state. Any thread may call this."""
+        """Return the link's state. May be called from any thread."""
         return LinkInfo(
             peer=self.peer,
             address=self._stream.address,

@@ -1,9 +1,9 @@
-"""Accepts connections, each on a thread of its own, with at most `HANDSHAKES` in their handshake at once.
+"""Accepts connections, each on its own thread, with at most `HANDSHAKES` concurrent handshakes.
 
-A stalled peer cannot keep others out. When all slots are taken, the oldest handshake is aborted once it has had
-`PRESSED_SECONDS`, and new connections wait in the kernel's backlog meanwhile. One address has at most
-`HANDSHAKES_PER_HOST` slots, and its own oldest handshake is aborted at once, so that a flood from there delays no
-other.
+A stalled peer cannot lock others out. When all slots are taken, the oldest handshake is aborted once it has run for
+`PRESSED_SECONDS`, and new connections wait in the kernel's backlog until then. One address gets at most
+`HANDSHAKES_PER_HOST` slots. Beyond that, its own oldest handshake is aborted immediately, so that a flood from one
+address does not delay the others.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ from raftcluster.transport.refusals import LOGGER
 from raftcluster.transport.sockets import Socket
 
 _NO_DESCRIPTORS_SECONDS: Final = 0.2
-"""Accepting pauses this long when the process has no file descriptors left."""
+"""How long to pause accepting when the process is out of file descriptors."""
 _IDLE_SECONDS: Final = 5.0
-"""Without a connection a step ends after this time, which shows that the thread works."""
+"""Poll timeout. A step ends after this time even without a connection, to show that the thread is alive."""
 
 
 class Listener:
-    """Accepts connections on one thread, and runs `serve` for each of them on a further thread."""
+    """Accepts connections on one thread, and runs `serve` for each of them on a new thread."""
 
     def __init__(self, socket: Socket, serve: Callable[[Socket, str, Callable[[], None]], None]) -> None:
-        """Prepare to accept connections at `socket`, and to pass each to `serve(socket, host, on_authenticated)`.
+        """Prepare to accept connections on `socket`, and to pass each to `serve(socket, host, on_authenticated)`.
 
-        That function owns the accepted socket, and calls `on_authenticated` after its handshake.
+        `serve` owns the accepted socket, and calls `on_authenticated` after its handshake.
         """
         self._socket = socket
         self._serve = serve
         self._stop = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._stopping = False
         self._condition = threading.Condition()
+        # Start time and host of each handshake in progress, by socket, oldest first.
         self._handshakes: dict[Socket, tuple[float, str]] = {}
-        """Maps the socket of each running handshake to its starting time and its host. The oldest comes first."""
         self._threads: set[threading.Thread] = set()
         self._accepting = BackgroundTask("accept", self._accept)
         self._poller = select.poll()  # `select` fails for descriptors above 1,023.
@@ -50,13 +50,13 @@ class Listener:
         self._poller.register(self._stop, select.POLLIN)
 
     def start(self) -> None:
-        """Begin to accept."""
+        """Start accepting connections."""
         self._accepting.start()
 
     def close(self, timeout: float) -> None:
         """Stop accepting, abort the handshakes, and wait up to `timeout` seconds for the threads.
 
-        End the established streams before you call this.
+        Abort the established streams before calling this.
         """
         with self._condition:
             self._stopping = True
@@ -74,7 +74,7 @@ class Listener:
             thread.join(max(0.0, deadline - time.monotonic()))
 
     def _accept(self) -> float | None:
-        """Wait for one connection, and begin its handshake. This is the step of the accept thread."""
+        """Run one step of the accept thread: wait for a connection and start its handshake."""
         if not self._poller.poll(1000 * _IDLE_SECONDS):
             return 0.0
         if not self._wait_for_slot():
@@ -89,7 +89,7 @@ class Listener:
         return 0.0
 
     def _wait_for_slot(self) -> bool:
-        """Wait until a further handshake may begin. Returns False if the listener is being closed."""
+        """Wait for a free handshake slot. Return False if the listener is closing."""
         with self._condition:
             while not self._stopping and len(self._handshakes) >= limits.HANDSHAKES:
                 oldest, (since, _) = next(iter(self._handshakes.items()))
@@ -102,7 +102,7 @@ class Listener:
             return not self._stopping
 
     def _abort(self, sock: Socket) -> None:
-        """End the handshake on `sock`, and free its slot. The caller must hold `_condition`."""
+        """Abort the handshake on `sock` and free its slot. The caller must hold `_condition`."""
         del self._handshakes[sock]
         sockets.abort(sock)
 

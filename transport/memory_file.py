@@ -1,8 +1,8 @@
-"""Creates files that exist in memory only and have no name in any directory, with memfd_create(2).
+"""Anonymous in-memory files, created with memfd_create(2).
 
-A Python that was built against an old C library, as conda-forge's is, lacks the function and its constants, although
-the host has them. So the numbers are the kernel's, which are equal on all architectures, and the function is looked up
-in the host's library.
+A Python built against an old C library, such as conda-forge's, lacks the function and its constants even though the
+host has them. This module therefore uses the kernel's numeric values, which are the same on all architectures, and
+looks up the function in the host's C library.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _F_ADD_SEALS: Final = 1033
 _SEALS: Final = 1 | 2 | 4 | 8
-"""These bits are F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE. Together they forbid every change."""
+"""F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE. Together they forbid any change."""
 
 
 @contextmanager
 def memory_file(name: str, data: bytes) -> Iterator[int]:
-    """Yield the descriptor of a file with `data`, which cannot be changed and which only this user can open.
+    """Yield the descriptor of an immutable in-memory file that contains `data` and that only this user can open.
 
-    Raises `OSError` if it cannot be created. Any thread may call this.
+    Raises `OSError` if the file cannot be created. May be called from any thread.
     """
     descriptor = _create(name, _MFD_CLOEXEC | _MFD_ALLOW_SEALING)
     try:

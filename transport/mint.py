@@ -1,16 +1,16 @@
 """Signs a new certificate hierarchy in a child process, which holds the root's private key in memory only.
 
-A node's process has other threads and embedding code, and a debugger may attach to it. A key in its memory could be
-dumped or swapped long afterwards. So the key is left to a child:
+A node's process runs other threads and application code, and a debugger may attach to it. A key in its memory could be
+dumped or swapped out long afterward. The key is therefore confined to a child process:
 
-* The child is a new interpreter, not a fork. It shares no memory and no descriptor but its standard streams, and has no
-  environment (except for failpoints, in tests). Isolated mode keeps PYTHONPATH and the working directory from choosing
-  what it imports, unless the node has its own packages from there (`interpreter.py`).
+* The child is a new interpreter, not a fork. It shares no memory and no descriptors except its standard streams, and
+  has an empty environment (except for failpoints, in tests). Isolated mode keeps PYTHONPATH and the working directory
+  from affecting what it imports, unless the node's own packages come from there (`interpreter.py`).
 * It writes no core file, and other processes of the same user cannot attach to it.
 * It reads one msgpack value, creates the key, signs, writes one msgpack value of public data, and exits.
 
-Python cannot guarantee that a key is overwritten in memory. What holds is that no file ever had it, and that the
-process is gone.
+Python cannot guarantee that a key is overwritten in memory. What we do guarantee is that the key was never in a file,
+and that the process is gone.
 """
 
 from __future__ import annotations
@@ -29,21 +29,22 @@ from raftcluster.transport import interpreter
 from raftcluster.transport.certificates import Minted, issue
 
 Signer = Callable[[str, int, Mapping[str, bytes], bytes], Minted]
-"""The type of `mint`, and of any function that takes its place."""
+"""The type of `mint`, and of any substitute for it."""
 
 _PR_SET_DUMPABLE: Final = 4
 
 GENTLE_SECONDS: Final = 10.0
 MINT_SECONDS: Final = 60.0
-"""The child needs less than a second of processor time, but with a lower priority it may get none on a busy host.
+"""Timeout for a child that runs at normal priority.
 
-So after `GENTLE_SECONDS` another child runs with the normal priority, for up to `MINT_SECONDS`.
+The child needs less than a second of CPU time, but at low priority it may get none on a busy host. After
+`GENTLE_SECONDS`, it is therefore retried at normal priority.
 """
 PROMPT: Final = "from raftcluster.transport import mint; mint.run()"
 CHILD: Final = f"import os; os.nice(5); {PROMPT}"
-"""The child lowers its priority before the imports, which take most of the time, so that the node keeps answering.
+"""The low-priority child's program. It lowers its priority before the slow imports, so that the node stays responsive.
 
-With a niceness of 10 it would take seconds on a host whose processors are all busy.
+With a niceness of 10, it would take seconds on a host whose CPUs are all busy.
 """
 TRIAL: Final = "from raftcluster.transport import mint; print(mint.__name__)"
 
@@ -52,10 +53,10 @@ _working: Final[set[str]] = set()
 
 
 def check_interpreter() -> None:
-    """Raise `Refusal` if the child cannot run, which would otherwise show only when certificates are due.
+    """Raise `Refusal` if the child cannot run, which would otherwise go unnoticed until certificates are due.
 
-    A trial takes 0.15 s of processor time, and one that succeeds is not repeated in this process. Any thread but the
-    tick thread may call this.
+    A trial run takes 0.15 s of CPU time, and a successful one is not repeated in this process. May be called from any
+    thread except the tick thread.
     """
     executable = interpreter.executable()
     if executable not in _working:
@@ -68,11 +69,11 @@ def check_interpreter() -> None:
 def mint(
     cluster_id: str, generation: int, requests: Mapping[str, bytes], manifest: bytes = b"", *, gently: bool = True
 ) -> Minted:
-    """Create a root, a certificate for each request, and the root's signature of `manifest`. Nothing is written.
+    """Create a root, a certificate for each request, and the root's signature over `manifest`. No files are written.
 
     `requests` maps each node's id to its request (PEM). With `gently`, the child runs at a lower priority. This blocks
-    until the child has exited, so any thread but the tick thread may call it. Raises `Rejected` for an invalid request
-    or id, and `Refusal` if the child cannot run.
+    until the child exits, so it may be called from any thread except the tick thread. Raises `Rejected` for an invalid
+    request or id, and `Refusal` if the child cannot run.
     """
     job = codec.pack([cluster_id, generation, dict(requests), manifest])
     output = _run_child(CHILD, job, GENTLE_SECONDS) if gently else _run_child(PROMPT, job, MINT_SECONDS)
@@ -89,7 +90,7 @@ def mint(
 def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
     """Run `program` in a child process with `job` as its input, and return its output.
 
-    Returns None if the child took longer than `seconds`. It has then been killed, and its root key is gone.
+    Return None if the child takes longer than `seconds`. In that case it is killed, and its root key is gone.
     """
     import subprocess  # The child imports this module, too, and starts faster without this import.
 
@@ -120,8 +121,8 @@ def _refusal(problem: str) -> Refusal:
     return Refusal(text, subject=executable, remedy=interpreter.REMEDY)
 
 
-# The following functions run in the child. After an upgrade, a running node of the previous version starts `run` of the
-# new one, so its name, its input and its output must stay.
+# The following functions run in the child. After an upgrade, a node that is still running the previous version calls
+# the new version's `run`, so its name, input and output must not change.
 
 
 def run() -> None:
@@ -133,7 +134,7 @@ def run() -> None:
 
 
 def main() -> int:
-    """Sign what standard input asks for. A rejected request is reported in the answer, with the exit status 0."""
+    """Sign the job from standard input. A rejected request is reported in the output, with exit status 0."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_DUMPABLE)")

@@ -1,6 +1,7 @@
 """Sends data over TCP, TLS or UDP to servers outside the cluster, such as syslog receivers.
 
-These servers acknowledge nothing. The only sign that one has read everything is that it closes its side in `finish`.
+These servers send no acknowledgments. The only sign that a server has read everything is that it closes its side during
+`finish`.
 """
 
 from __future__ import annotations
@@ -15,35 +16,34 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.sockets import Socket
 
 _SLICE_SECONDS: Final = 0.5
-"""While the server reads nothing, `send` calls `waits` at this interval."""
+"""Interval at which `send` calls `waits` while the server is not reading."""
 _MOST_READS: Final = 16
-"""One call of `ended` reads at most this often, because a server may send without end."""
+"""Maximum number of reads in one call to `ended`, because a server may send endlessly."""
 
 
 class Files(NamedTuple):
-    """Names the PEM files for a TLS connection. An empty path means that there is no such file."""
+    """Paths of the PEM files for a TLS connection. An empty path means that there is no such file."""
 
     ca: str = ""
-    """The file with the trusted roots. Without it, those of the operating system are trusted."""
+    """The trusted roots. Defaults to those of the operating system."""
     certificate: str = ""
     """The client certificate."""
     key: str = ""
-    """The file with the client's private key. Without it, the key is read from the certificate's file."""
+    """The client's private key. By default, the key is read from the certificate file."""
 
 
 class Outbound:
-    """Sends over one connection, and raises `OSError` if that fails. Only one thread at a time may use it."""
+    """A connection to an external server. Raises `OSError` on failure. Only one thread at a time may use it."""
 
     def __init__(self, sock: Socket) -> None:
         self._socket = sock
 
     def send(self, messages: Iterable[bytes], waits: Callable[[], bool]) -> None:
-        """Send all of the messages. Over UDP, each is a datagram.
+        """Send all of the messages. Over UDP, each message is one datagram.
 
-        While the server reads nothing, `waits` is called repeatedly. If it returns False, this gives up with an
-        `OSError`.
+        While the server is not reading, `waits` is called repeatedly. If it returns False, give up and raise `OSError`.
         """
-        # With a timeout, Python would make a second system call for each message, to ask whether there is room.
+        # With a timeout, Python would make an extra system call per message to check that the socket is writable.
         self._socket.settimeout(0.0)
         for message in messages:
             rest = memoryview(message)
@@ -54,7 +54,7 @@ class Outbound:
                     rest = rest[self._send_when_ready(rest, waits) :]
 
     def _send_when_ready(self, data: memoryview, waits: Callable[[], bool]) -> int:
-        """Wait until the socket takes a part of `data`, and return the length of that part."""
+        """Wait until the socket accepts some of `data`, and return the number of bytes sent."""
         self._socket.settimeout(_SLICE_SECONDS)
         try:
             while True:
@@ -80,11 +80,11 @@ class Outbound:
         return None
 
     def pending(self) -> int:
-        """Return the number of sent bytes that the server's host has not acknowledged. This needs TCP or TLS."""
+        """Return the number of sent bytes that the server's host has not acknowledged. TCP and TLS only."""
         return sockets.unacknowledged(self._socket)
 
     def finish(self, seconds: float) -> bool:
-        """Close the sending half. Returns True if the server reads everything and closes its side within `seconds`."""
+        """Shut down the sending side. Return True if the server reads everything and closes within `seconds`."""
         end = time.monotonic() + seconds
         try:
             self._socket.settimeout(seconds)
@@ -106,10 +106,10 @@ class Outbound:
 def dial(
     kind: str, address: Address, files: Files, name: str, seconds: float, on_socket: Callable[[Socket], None]
 ) -> Outbound:
-    """Connect to `address` by `kind`, which is udp, tcp or tls.
+    """Connect to `address` using the protocol `kind`: udp, tcp or tls.
 
-    `name` is the server's name in its certificate. `on_socket` receives each socket before it connects, so that another
-    thread can give it to `sockets.abort`. Raises `OSError` or `Unavailable`.
+    `name` is the name expected in the server's certificate. `on_socket` receives each socket before it connects, so
+    that another thread can pass it to `sockets.abort`. Raises `OSError` or `Unavailable`.
     """
     deadline = time.monotonic() + seconds
     sock = sockets.dial_external(address, kind == "udp", deadline, on_socket)
@@ -124,7 +124,7 @@ def dial(
 
 
 def describe(error: Exception) -> str:
-    """Return the text of an error that this module has raised."""
+    """Return a message for an error raised by this module."""
     if isinstance(error, Unavailable):
         return error.message
     if isinstance(error, OSError):

@@ -1,4 +1,4 @@
-"""Defines the interface of the transport, `Links`, and the addresses, identities, peers and events that it uses."""
+"""The transport's interface, `Links`, and the addresses, identities, peers and events that it uses."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 
 Address = tuple[str, int]
-"""An address is a host, given by its name or its IP address, and a port."""
+"""A (host, port) pair. The host is a name or an IP address."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?\Z")
 _URI: Final = re.compile(r"raftcluster://([^/?#]+)/([1-9][0-9]{0,17})/([^/?#]+)\Z", re.ASCII)
@@ -19,7 +19,7 @@ _URI: Final = re.compile(r"raftcluster://([^/?#]+)/([1-9][0-9]{0,17})/([^/?#]+)\
 
 @dataclass(frozen=True, slots=True)
 class SubjectId:
-    """Says whose a node's certificate is. As text, it is the URI that is the certificate's only alternative name.
+    """The subject of a node's certificate. Its string form is the URI that is the certificate's only alternative name.
 
     Raises `Rejected` for an id that is not 1 to 64 plain characters, or a generation below 1.
     """
@@ -57,7 +57,7 @@ class Identity:
     certificate: bytes
     """The certificate as PEM."""
     key: bytes
-    """The private key as PEM, without encryption."""
+    """The private key as unencrypted PEM."""
 
     def __repr__(self) -> str:
         return f"Identity({self.cluster_id!r}, {self.node_id!r}, generation {self.generation}, key=<hidden>)"
@@ -65,16 +65,16 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A member, as the replicated member table has it."""
+    """A member, as recorded in the replicated member table."""
 
     node_id: str
     address: Address
-    """The member advertises this address, which may differ from the one that it listens on.
+    """The member's advertised address, which may differ from the one that it listens on.
 
     It is resolved again for each connection.
     """
     pins: frozenset[bytes]
-    """The SHA-256 of each public key that is accepted for this member. There are two while a generation changes."""
+    """The SHA-256 of each public key accepted for this member. There are two during a change of generation."""
     name: str = ""
 
     @property
@@ -84,7 +84,7 @@ class Peer:
 
 
 class Up(NamedTuple):
-    """The link to `peer` is established. No message of an older link follows."""
+    """The link to `peer` is established. No message from an older link follows."""
 
     peer: str
 
@@ -108,7 +108,7 @@ Event = Up | Down | Message
 
 @dataclass(frozen=True, slots=True)
 class LinkInfo:
-    """Describes a link for the node's status."""
+    """The state of a link, for the node's status."""
 
     peer: str
     address: str
@@ -116,27 +116,27 @@ class LinkInfo:
     dialled: bool
     """True on the node that opened the connection."""
     age: float
-    """The seconds since the link was established."""
+    """Seconds since the link was established."""
     generation: int
     """The generation of the peer's certificate."""
     own_generation: int
     """The generation of the certificate that this node uses on the link."""
     round_trip: float | None
-    """The round trip of the last answered ping in seconds, or None before the first answer."""
+    """Round-trip time of the last answered ping in seconds, or None before the first answer."""
     queued: int
-    """The number of bytes that `send` has accepted and the kernel has not taken yet."""
+    """Number of bytes accepted by `send` but not yet handed to the kernel."""
     hello: Mapping[str, Value]
     """What the peer says about itself, such as its product and schema. Its identity is never taken from here."""
     distance: float | None = None
-    """This is the least round trip of the last minutes in seconds, as the kernel has measured it, or None."""
+    """Minimum round-trip time over the last few minutes in seconds, as measured by the kernel, or None."""
     line_round_trip: float = 0.0
-    """A round trip on the line takes this many seconds at present, however busy the two nodes are."""
+    """Current round-trip time of the network path in seconds, regardless of how busy the two nodes are."""
 
 
 class MessageStream(Protocol):
-    """Carries a single exchange with one peer, over a blocking connection that is independent of the links.
+    """A blocking connection for a single exchange with one peer, independent of the links.
 
-    `stream.Stream` implements it.
+    Implemented by `stream.Stream`.
     """
 
     def send(self, value: Value) -> None: ...
@@ -146,7 +146,7 @@ class MessageStream(Protocol):
 
 
 class Links(Protocol):
-    """Keeps one ordered link to each peer. The package's docstring states the guarantees.
+    """One ordered link to each peer. See the package docstring for the guarantees.
 
     Only the tick thread may call `poll`, `send`, `flush`, `probe` and `drop`. Any thread may call the other methods.
     """
@@ -157,51 +157,51 @@ class Links(Protocol):
 
     @property
     def refusals(self) -> dict[str, int]:
-        """Return the number of refused connections for each of the `refusals.REASONS`.
+        """The number of refused connections for each of the `refusals.REASONS`.
 
-        Both the end that refuses and the end that is refused count a connection.
+        A refused connection is counted on both sides.
         """
 
     def start(self) -> None:
-        """Listen and connect. Raises `AddressInUse` or `MissingPrivilege`; then nothing has been started."""
+        """Start listening and connecting. Raises `AddressInUse` or `MissingPrivilege` without starting anything."""
 
     def configure(self, peers: Mapping[str, Peer]) -> None:
-        """Replace the members. This node's own entry is ignored.
+        """Replace the set of members. This node's own entry is ignored.
 
-        The next `poll` closes the links of removed members, and of those whose key is not pinned any more. Raises
-        `Unavailable` if no thread can be started for a peer; call it again then.
+        The next `poll` closes the links of removed members, and of those whose key is no longer pinned. Raises
+        `Unavailable` if a thread cannot be started for a peer; in that case, retry the call.
         """
 
     def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
         """Replace the identity and the trusted roots (PEM).
 
-        Links stay, except those whose peer's generation has no root any more. Raises `Rejected`, and changes nothing,
-        if the identity and the roots do not belong together.
+        Links stay open unless the root of the peer's generation is gone. Raises `Rejected`, and changes nothing, if the
+        identity and the roots do not match.
         """
 
     def describe(self, about: Mapping[str, Value]) -> None:
-        """Replace these fields of the hello, for new connections."""
+        """Update the given fields of the hello, for new connections."""
 
     def set_unhurried(self, peers: Collection[str]) -> None:
-        """Name the peers whose links nothing waits for. They are dialled in turns, and all others at once."""
+        """Set the peers whose links are not urgent. Their dials are staggered; all others are dialed immediately."""
 
     def relink(self, peers: Collection[str]) -> None:
-        """Replace the links to `peers` by ones with the current identity.
+        """Replace the links to `peers` with new ones that use the current identity.
 
-        An old link is closed when its new one is established.
+        Each old link is closed once its replacement is established.
         """
 
     def poll(self, timeout: float) -> list[Event]:
         """Write queued messages, wait up to `timeout` seconds for events, and return them in order.
 
-        Raises `Excluded` once a member has refused this node, which has no link, as a copy of a running one.
+        Raises `Excluded` if this node has no links and a member has refused it as a clone of a running node.
         """
 
     def probe(self, since: float) -> dict[str, float]:
         """Ping the linked peers. Return those that have not answered yet, each with its `Link.silence` in seconds.
 
-        `since` is a past time of `time.monotonic`. Any ping that was sent since then counts, so a repeated call sends
-        no further one.
+        `since` is a past `time.monotonic` value. Any ping sent since then counts, so repeating the call does not send
+        another.
         """
 
     def send(self, peer: str, message: dict[str, Value]) -> bool:
@@ -211,16 +211,16 @@ class Links(Protocol):
         """
 
     def flush(self) -> None:
-        """Write queued messages as far as the kernel takes them without blocking."""
+        """Write as much of the queued messages as the kernel accepts without blocking."""
 
     def drop(self, peer: str, reason: str) -> None:
         """Close the link to `peer` because of an invalid message. `Down` follows, then possibly a new link."""
 
     def wake(self) -> None:
-        """End a waiting `poll`."""
+        """Wake up a blocked `poll`."""
 
     def links(self) -> dict[str, LinkInfo]:
         """Return the established links."""
 
     def close(self) -> None:
-        """Close everything and wait for the threads. A further call does no harm."""
+        """Close everything and wait for the threads to exit. Idempotent."""

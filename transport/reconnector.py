@@ -1,12 +1,12 @@
-"""Keeps a peer connected. Each peer has a thread that dials it, with growing and randomised pauses after failures.
+"""Keeps a peer connected. Each peer has a thread that dials it, with exponential backoff and jitter after failures.
 
-Either end dials, as one of them may be behind NAT. The smaller id lets the other one go first, and neither dials while
-the other's link is up.
+Either side may dial, since one of them may be behind NAT. The node with the smaller id lets the other go first, and
+neither dials while a link opened by the other is up.
 
-A link may be replaced while it is up. The peer, which has the new connection first, then closes the old one, possibly
-before this node has passed on the new one. So only the newest connection counts. The end of an older one opens no
-further link, and neither does a peer's request for a newer certificate if the connection under way has that certificate
-already.
+A link may be replaced while it is up. The peer gets the new connection first and then closes the old one, possibly
+before this node has handed over the new one. Therefore only the newest connection counts. Losing an older connection
+does not trigger another dial, and neither does a peer's request for a newer certificate if the connection being set up
+already has that certificate.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from raftcluster.transport.sockets import Socket
 from raftcluster.transport.trust import PeerConnection
 
 _STABLE_SECONDS: Final = 1.0
-"""A link that ends sooner than this counts as a failed dial, so that it is not opened again without a pause."""
+"""Minimum lifetime of a stable link. A shorter one counts as a failed dial, so that it is reopened with backoff."""
 
 
 class Reconnector(Background):
-    """Dials one peer until it is connected, and again whenever the link is lost or to be replaced."""
+    """Dials one peer until it is connected, and again whenever the link is lost or must be replaced."""
 
     def __init__(
         self,
@@ -47,17 +47,18 @@ class Reconnector(Background):
         delay: float = 0.0,
         turns: DialTurns | None = None,
     ) -> None:
-        """`label` returns the peer's present name and address, for the log.
+        """Prepare to dial the peer `node_id`.
 
-        For `delay` seconds the peer may dial first. `turns` is shared by all reconnectors of a node.
+        `label` returns the peer's current name and address, for logging. The peer gets a head start of `delay` seconds
+        to dial first. `turns` is shared by all of a node's reconnectors.
         """
         super().__init__(f"dial-{node_id}")
         self._turns = turns or DialTurns()
         self._delay = delay
+        # Do not dial before this time, so that the peer can dial first.
         self._peer_dials_first_until = time.monotonic() + delay
-        """Until this time this node does not dial, so that the peer can do so first."""
+        # The current link, if the peer opened it.
         self._accepted: PeerConnection | None = None
-        """The link, if the peer has opened it."""
         self._label = label or (lambda: node_id)
         self.node_id = node_id
         self._dial = dial
@@ -68,21 +69,18 @@ class Reconnector(Background):
         self._wanted = True
         self._dialling = False
         self._newest: PeerConnection | None = None
+        # The link over which the peer asked for a new one while a dial was in progress.
         self._relink_asked_on: PeerConnection | None = None
-        """The link over which the peer has asked for a new one while a dial was under way."""
         self._failures = 0
         self._not_before = 0.0
+        # Whether `hurry` was called since the last dial started. If so and that dial fails, retry without backoff.
         self._hurried = False
-        """This is True if `hurry` was called since the last dial began.
-
-        If that dial fails, the next follows at once.
-        """
         self._socket: Socket | None = None
+        # Only the first failure between two links is logged at INFO level.
         self._failure_level = logging.INFO
-        """Only the first of the failures between two links is logged at the level INFO."""
 
     def start(self) -> None:
-        """Begin to dial. Raises `Unavailable` when no thread can be started."""
+        """Start dialing. Raises `Unavailable` if the thread cannot be started."""
         try:
             super().start()
         except RuntimeError as error:
@@ -90,13 +88,13 @@ class Reconnector(Background):
             raise Unavailable(text, subject=self.node_id, remedy="allow this process more threads") from error
 
     def replace_link(self) -> None:
-        """Dial now, even if there is a link. Any thread may call this."""
+        """Dial now, even if there is already a link. Thread-safe."""
         with self._condition:
             self._wanted = True
         self.hurry()
 
     def hurry(self) -> None:
-        """End a pause between two dials, because the peer's address may have changed. Any thread may call this."""
+        """Reset the backoff, because the peer's address may have changed. Thread-safe."""
         with self._condition:
             self._hurried = True
             self._failures = 0
@@ -104,13 +102,13 @@ class Reconnector(Background):
             self._condition.notify()
 
     def on_up(self, connection: PeerConnection) -> None:
-        """Note that `connection` has become the link to the peer. Any thread may call this."""
+        """Record that `connection` has become the link to the peer. Thread-safe."""
         with self._condition:
             self._accepted = None if connection.dialled else connection
             self._condition.notify()
 
     def on_lost(self, connection: PeerConnection, lived: float) -> None:
-        """Note that the link over `connection` has ended after `lived` seconds. Runs on the tick thread."""
+        """Record that the link over `connection` closed after `lived` seconds. Runs on the tick thread."""
         with self._condition:
             if connection is self._accepted:
                 self._accepted = None
@@ -123,7 +121,7 @@ class Reconnector(Background):
     def on_relink(self, connection: PeerConnection, lived: float) -> None:
         """Handle the peer's request for a new link. Runs on the tick thread.
 
-        The request has come over `connection`, which is `lived` seconds old. Frequent requests are delayed.
+        The request arrived on `connection`, which is `lived` seconds old. Frequent requests are delayed.
         """
         with self._condition:
             if self._dialling:
@@ -132,7 +130,7 @@ class Reconnector(Background):
                 self._dial_again(lived)
 
     def stop(self) -> None:
-        """End the thread soon; `join` waits for it. Any thread may call this."""
+        """Ask the thread to stop; use `join` to wait for it. Thread-safe."""
         with self._condition:
             self._closed.set()
             self._condition.notify()
@@ -141,7 +139,7 @@ class Reconnector(Background):
 
     @property
     def is_running(self) -> bool:
-        """True from the start of the thread until its end."""
+        """Whether the thread has started and not yet exited."""
         return self._thread is not None and self._thread.is_alive()
 
     def _step(self) -> float:
@@ -152,7 +150,7 @@ class Reconnector(Background):
                 self._socket = None
                 self._newest = connection
                 self._dialling = False
-                if not self._delay:  # The peer closes its own link for this one.
+                if not self._delay:  # The peer closes its own link in favor of this one.
                     self._accepted = None
                 if self._relink_asked_on is not None and not _is_newer(connection, self._relink_asked_on):
                     self._wanted = True
@@ -160,7 +158,7 @@ class Reconnector(Background):
         return 0.0
 
     def _try_to_dial(self) -> PeerConnection | None:
-        """Dial once. If that fails in any way, plan the next dial."""
+        """Dial once. If that fails for any reason, schedule a retry."""
         connection = None
         longest = limits.DIAL_MAX_SECONDS
         try:
@@ -183,7 +181,7 @@ class Reconnector(Background):
         return connection
 
     def _wait_until_due(self) -> bool:
-        """Wait until a dial is wanted and may begin. Returns False when the thread is to end."""
+        """Wait until a dial is needed and may start. Return False if the thread should exit."""
         turn_at = None
         with self._condition:
             while not self._closed.is_set():

@@ -1,4 +1,4 @@
-"""Defines the reasons and the error for a refused connection, and logs refusals at a limited rate."""
+"""Refused connections: the reasons, the error class, and rate-limited logging."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ REASONS: Final = {
 """Maps each reason to its meaning, for documentation and logs. The reasons are part of the wire protocol."""
 
 _MOST_REMEMBERED: Final = 1_024
-"""The log remembers at most this many pairs of reason and peer, because unauthenticated peers can cause new ones."""
+"""Maximum number of (reason, peer) pairs that the log tracks, since unauthenticated peers can create new ones."""
 
 
 class Refused(LinkRefused):
-    """This node or its peer has refused a connection, for one of the `REASONS`."""
+    """This node or its peer refused a connection, for one of the `REASONS`."""
 
     def __init__(
         self, reason: str, message: str, *, subject: str = "", remedy: str = "", by_peer: bool = False
@@ -66,9 +66,9 @@ class Refused(LinkRefused):
 
 
 class HungUp(Refused):
-    """The peer has left a handshake without giving a reason.
+    """The peer closed the connection during the handshake without giving a reason.
 
-    It does so when it stops or replaces the attempt, so this is not worth a warning.
+    A peer does this when it stops or replaces the attempt, so it is not worth a warning.
     """
 
     def __init__(self) -> None:
@@ -76,19 +76,19 @@ class HungUp(Refused):
 
 
 class RefusalLog:
-    """Counts and logs refusals. Any thread may use it."""
+    """Counts and logs refusals. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self.counts: Counter[str] = Counter()
-        """The number of refusals for each reason since the start, including those that were not logged."""
+        """Number of refusals for each reason since startup, including those that were not logged."""
         self._lock = threading.Lock()
         self._last: dict[tuple[str, str], tuple[float, int]] = {}
 
     def note(self, peer: str, refused: Refused) -> None:
         """Count a refusal, and log it unless the same reason and peer were logged within `REFUSAL_LOG_SECONDS`."""
         now = self._clock()
-        # A hang-up has a key of its own, so that it does not suppress the warning about a real TLS error.
+        # A hang-up has its own key, so that it does not suppress the warning about a real TLS error.
         key = ("" if isinstance(refused, HungUp) else refused.reason, peer)
         with self._lock:
             self.counts[refused.reason] += 1

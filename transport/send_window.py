@@ -1,11 +1,12 @@
-"""Keeps a stream from filling the queue of a thin line, in which the messages of the links would then have to wait.
+"""Keeps a stream from filling the queue of a slow network path (bufferbloat), which would delay the links' messages.
 
-TCP sends ever more until the queue overflows, and some queues hold a second. So a stream follows one more rule: it may
-have as many bytes in flight as the peer has acknowledged within the last round trip of the empty line plus
-`QUEUE_SECONDS`. While the queue is shorter than that, this window grows, and while it is longer, the window shrinks.
+TCP keeps increasing its rate until the queue overflows, and some queues hold a second of data. A stream therefore
+follows an extra rule: it may only have as many bytes in flight as the peer acknowledged within the last base round-trip
+time (that of the idle path) plus `QUEUE_SECONDS`. The window grows while the queuing delay is below `QUEUE_SECONDS`,
+and shrinks while it is above.
 
-For example, a line carries 1 MB a second and has a round trip of 30 ms. In 80 ms the peer acknowledges 80 kB. Of 80 kB
-in flight, 30 kB are on the wire, and the other 50 kB wait for 50 ms. This module does no input or output.
+For example, suppose that a path carries 1 MB/s and has a round-trip time of 30 ms. In 80 ms the peer acknowledges 80
+kB. Of 80 kB in flight, 30 kB are on the wire, and the other 50 kB are queued for 50 ms. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from typing import Final, NamedTuple
 from raftcluster.internal.limits import KIB
 
 QUEUE_SECONDS: Final = 0.050
-"""A stream delays the other traffic on its line by about this much."""
+"""Target queuing delay: about how long a stream delays other traffic on the same path."""
 LEAST_WINDOW_BYTES: Final = 16 * KIB
-"""This much may always be in flight, so that a stream also advances while other programs fill the queue."""
+"""Minimum window, so that a stream makes progress even while other programs fill the queue."""
 _WRITES_PER_WINDOW: Final = 4
-"""A window is written in several pieces, because a peer may delay its acknowledgement of a single packet."""
+"""Number of writes that a window is split into, because a peer may delay its ACK of a single packet."""
 
 
 class _Sample(NamedTuple):
@@ -35,19 +36,19 @@ class SendWindow:
     def __init__(self) -> None:
         self._written = 0
         self._round_trip = math.inf
+        # Samples of the total bytes acknowledged. Only the first is older than the period that the window covers.
         self._samples = deque([_Sample(-math.inf, 0)])
-        """These count the acknowledged bytes. Only the first one is older than the time that the window covers."""
 
     def on_written(self, size: int) -> None:
-        """Note that the kernel has taken `size` more bytes."""
+        """Record that the kernel accepted `size` more bytes."""
         self._written += size
 
     def room(self, now: float, in_flight: int, round_trip: float) -> int:
-        """Return the size of the next write, or 0 if that must wait.
+        """Return the size of the next write, or 0 if the caller must wait.
 
-        `in_flight` is the number of unacknowledged bytes, and `round_trip` the least one that the kernel remembers.
+        `in_flight` is the number of unacknowledged bytes, and `round_trip` is the kernel's current minimum RTT.
         """
-        self._round_trip = min(self._round_trip, round_trip)  # In a long transfer, the kernel forgets the empty line.
+        self._round_trip = min(self._round_trip, round_trip)  # In a long transfer, the kernel forgets the base RTT.
         samples = self._samples
         samples.append(_Sample(now, self._written - in_flight))
         while samples[1].time < now - self._round_trip - QUEUE_SECONDS:

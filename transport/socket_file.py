@@ -1,7 +1,7 @@
 """The file of a listening Unix socket, which other programs may delete or replace while the node runs.
 
-A listener whose file is gone gets no error. It only gets no more clients. So its server has the file looked at every
-second, and goes on with a new listener if one was needed.
+A listener whose file is gone gets no error; it just stops receiving clients. Its server therefore checks the file every
+second, and switches to a new listener if necessary.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ log = logging.getLogger("raftcluster.service")
 
 
 class _FileId(NamedTuple):
-    """Tells files apart. No other file gets the id of a socket or of its folder while that socket is open."""
+    """The identity of a file. While a socket is open, no other file can reuse its id or that of its folder."""
 
     device: int
     inode: int
 
 
 class SocketFile:
-    """The path at which a server listens. One thread at a time may use it."""
+    """The socket file that a server listens on. Only one thread at a time may use it."""
 
     def __init__(
         self, path: str, backlog: int, set_rights: Callable[[str], None], jobs: Jobs, *, keeps_folder: bool = False
     ) -> None:
-        """Nothing is created before `listen`.
+        """Store the settings. Nothing is created until `listen` is called.
 
         Args:
             path: The path of the socket.
-            backlog: This many clients may wait to be accepted.
-            set_rights: Gives each new file its group and mode, before any client can connect.
-            jobs: The jobs of the node. One of them fails for as long as the socket cannot be made again.
-            keeps_folder: Never listen in another folder of the same name, as that is the directory of another node.
+            backlog: Maximum number of clients waiting to be accepted.
+            set_rights: Sets the group and mode of each new file, before any client can connect.
+            jobs: The node's jobs. One of them is marked as failing for as long as the socket cannot be recreated.
+            keeps_folder: Never listen in a different folder of the same name, which would be another node's directory.
         """
         self._path = path
         self._absolute = os.path.join(os.getcwd(), path) if not os.path.isabs(path) else path
@@ -52,17 +52,17 @@ class SocketFile:
         self._last_seen: _FileId | None = None
 
     def listen(self) -> sockets.Socket:
-        """Return the first listener, which is non-blocking. Raises `OSError`, and what `set_rights` raises."""
+        """Return the first listener, which is non-blocking. Raises `OSError`, or whatever `set_rights` raises."""
         self._folder = _file_id(os.path.dirname(self._absolute))
         listener = self._new_listener()
         self._job = Job(self._jobs, f"the socket {self._path} is gone, and cannot be made again")
         return listener
 
     def renew(self) -> sockets.Socket | None:
-        """Return a listener in place of the present one if the file is gone and can be made again, or else None."""
+        """If the file is gone and can be recreated, return a replacement listener. Otherwise return None."""
         try:
             found = _file_id(self._absolute)
-        except OSError:  # The process may have given up the right to look, which says nothing about its clients.
+        except OSError:  # The process may have dropped its permission to check, which says nothing about clients.
             return None
         is_new = found != self._last_seen
         self._last_seen = found
@@ -85,16 +85,16 @@ class SocketFile:
         return listener
 
     def close(self) -> None:
-        """Delete the file, unless it is another program's by now. Call this before the listener is closed."""
+        """Delete the file, unless it now belongs to another program. Call this before closing the listener."""
         self._job.close()
-        with suppress(FileNotFoundError, PermissionError):  # The next start removes a dead socket.
+        with suppress(FileNotFoundError, PermissionError):  # The next startup removes a stale socket.
             if _file_id(self._absolute) == self._own:
                 os.unlink(self._absolute)
 
     def _check_folder(self) -> None:
         """Raise `OSError` unless a new socket belongs in the folder that the path now leads to."""
         folder = _file_id(os.path.dirname(self._absolute))
-        if folder is None:  # It is not created here, because its owner and mode say who may connect.
+        if folder is None:  # Do not create it, because its owner and mode control who may connect.
             raise OSError(errno.ENOENT, "its folder does not exist")
         if self._keeps_folder and folder != self._folder:
             raise OSError(errno.ESTALE, "its folder has been replaced")

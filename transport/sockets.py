@@ -1,4 +1,4 @@
-"""Opens sockets and resolves names. This is the only module of the package that imports `socket`."""
+"""Socket creation and name resolution. This is the only module in the package that imports `socket`."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ Socket = socket.socket
 
 BACKLOG: Final = 128
 NO_SIGNAL: Final = int(socket.MSG_NOSIGNAL)
-"""With this flag, sending to a peer that has gone causes no SIGPIPE."""
+"""Send flag that suppresses SIGPIPE when the peer is gone."""
 _BIND_ADDRESS_NO_PORT: Final = 24
-"""With this option of ip(7), `connect` chooses the port, as for an unbound socket. Python 3.11 has no name for it."""
+"""The ip(7) option that lets `connect` choose the port, as for an unbound socket. Python 3.11 has no name for it."""
 _LISTENING: Final = "0A"
 _ROUND_TRIPS: Final = Struct("=68xI76xI")
-"""This reads the microseconds of `tcpi_rtt` and `tcpi_min_rtt` from Linux's `struct tcp_info`."""
+"""Extracts `tcpi_rtt` and `tcpi_min_rtt`, in microseconds, from Linux's `struct tcp_info`."""
 _WINDOW_PROBES: Final = Struct("=4xB19xI")
-"""This reads `tcpi_backoff` and `tcpi_unacked` from the same structure."""
+"""Extracts `tcpi_backoff` and `tcpi_unacked` from `struct tcp_info`."""
 _NOT_MEASURED: Final = 2**32 - 1
 
 
 def _keepalive(idle: int, interval: int, count: int) -> tuple[tuple[int, int, int], ...]:
-    """Return the TCP options with which a peer counts as lost after `idle` + `interval` * `count` silent seconds."""
+    """Return TCP keepalive options that declare a peer lost after `idle` + `interval` * `count` silent seconds."""
     return (
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
         (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle),
@@ -53,14 +53,14 @@ _MEMBER_OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
 )
 _EXTERNAL_OPTIONS: Final = _keepalive(20, 5, 4)
-"""The options for a server outside the cluster set no time limit for sent bytes, so it may stop reading for a while."""
+"""Options for a server outside the cluster. They set no timeout for sent data, so it may stop reading for a while."""
 
 
 def listen(address: Address, option: str = "--listen") -> Socket:
-    """Return a non-blocking socket that listens at `address`.
+    """Return a non-blocking socket that listens on `address`.
 
-    The port 0 takes a free port, and the host "" takes all addresses. Raises `AddressInUse` or `MissingPrivilege`.
-    The remedy names the `option` that gives the address.
+    Port 0 picks a free port, and the host "" means all addresses. Raises `AddressInUse` or `MissingPrivilege`. `option`
+    is the option that sets the address, for the error's remedy.
     """
     where = text(address)
     try:
@@ -85,9 +85,9 @@ def listen(address: Address, option: str = "--listen") -> Socket:
 
 
 def reserve(host: str) -> Socket:
-    """Return a socket that holds a free port of this IPv4 address.
+    """Return a socket that reserves a free port on the IPv4 address `host`.
 
-    While it is open, the kernel picks that port for no other socket, but `listen` can still get it.
+    While it is open, the kernel does not assign that port to another socket, but `listen` can still bind to it.
     """
     holder = socket.socket()
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -103,7 +103,7 @@ def peer_credentials(sock: Socket) -> tuple[int, int, int]:
 
 
 def accept(listener: Socket) -> tuple[Socket, Address] | None:
-    """Accept a connection, or return None if none is waiting. Raises `OSError` if no file descriptor is left."""
+    """Accept a connection, or return None if none is waiting. Raises `OSError` when out of file descriptors."""
     try:
         sock, address = listener.accept()
     except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -118,19 +118,19 @@ def accept(listener: Socket) -> tuple[Socket, Address] | None:
 
 
 def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None], origin: str = "") -> Socket:
-    """Connect to a member, and return the socket. Raises `OSError` if that fails.
+    """Connect to a member, and return the socket. Raises `OSError` on failure.
 
-    The name is resolved now, and each of its addresses gets a share of the time until `deadline`, by the monotonic
-    clock. `on_socket` receives each socket before it connects, so that another thread can `abort` it.
+    The name is resolved on each call, and each of its addresses gets a share of the time until `deadline`, a monotonic
+    time. `on_socket` receives each socket before it connects, so that another thread can `abort` it.
 
-    `origin` is the host at which this node listens. The connection leaves from there, since firewalls know the node by
-    that address. If that fails, it leaves from the address that the kernel chooses.
+    `origin` is the host that this node listens on. It is used as the source address, since firewalls know the node by
+    that address. If that fails, the kernel chooses the source address.
     """
     return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER_OPTIONS, origin)
 
 
 def dial_external(address: Address, datagrams: bool, deadline: float, on_socket: Callable[[Socket], None]) -> Socket:
-    """Connect to a server outside the cluster as `dial` does, by UDP if `datagrams` is True and otherwise by TCP."""
+    """Connect to a server outside the cluster like `dial`, over UDP if `datagrams` is True and TCP otherwise."""
     if datagrams:
         return _connect(address, socket.SOCK_DGRAM, deadline, on_socket, ())
     return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _EXTERNAL_OPTIONS)
@@ -183,13 +183,13 @@ def origins(host: str, target: str) -> list[str]:
 
 
 def sources(origin: str, host: str) -> str:
-    """Return the addresses from which `dial` connects to `host`, as text for a remedy, or "" if there is none."""
+    """Describe the source addresses that `dial` uses for `host`, for an error's remedy. Return "" if there are none."""
     found = (each or source(far) for far in addresses(host) for each in origins(origin, far))
     return " or ".join(dict.fromkeys(filter(None, found)))
 
 
 def listeners(port: int) -> int:
-    """Return the number of TCP sockets that listen at `port` in this thread's network namespace (proc_net(5))."""
+    """Return the number of TCP sockets listening on `port` in this thread's network namespace (proc_net(5))."""
     rows: list[list[str]] = []
     for name in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):  # A kernel without IPv6 lacks the second file.
@@ -198,14 +198,14 @@ def listeners(port: int) -> int:
 
 
 def abort(sock: Socket) -> None:
-    """Make the thread that waits in `sock` fail now; that thread closes it."""
-    with contextlib.suppress(OSError):  # The socket may not be connected yet, or be closed already.
+    """Make any thread that is blocked on `sock` fail immediately. That thread closes the socket."""
+    with contextlib.suppress(OSError):  # The socket may be not yet connected, or already closed.
         # `SSLSocket.shutdown` would remove the TLS state that the other thread is using.
         Socket.shutdown(sock, socket.SHUT_RDWR)
 
 
 def finish_sending(sock: Socket) -> None:
-    """Close the sending half of a connection."""
+    """Shut down the sending side of a connection."""
     with contextlib.suppress(OSError):  # The connection may be closed already.
         sock.shutdown(socket.SHUT_WR)
 
@@ -216,9 +216,9 @@ def unacknowledged(sock: Socket) -> int:
 
 
 def is_peer_full(sock: Socket) -> bool:
-    """Return True if the peer's buffer has been full for a while, because its program does not read.
+    """Return True if the peer's receive buffer has been full for a while, because its application is not reading.
 
-    The kernel then backs off although no packet is on the line: it probes the closed window (RFC 9293, 3.8.6.1).
+    The kernel then backs off although no packet is in flight: it is sending zero-window probes (RFC 9293, 3.8.6.1).
     """
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _WINDOW_PROBES.size)
     backoffs, packets_in_flight = _WINDOW_PROBES.unpack(info)
@@ -226,23 +226,23 @@ def is_peer_full(sock: Socket) -> bool:
 
 
 def has_ended(sock: Socket, seconds: float) -> bool:
-    """Wait up to `seconds` for the connection to fail or be aborted, and return True if that has happened."""
+    """Wait up to `seconds` for the connection to fail or be aborted, and return True if it does."""
     poll = select.poll()
     poll.register(sock, select.POLLHUP | select.POLLERR)
     return bool(poll.poll(seconds * 1000))
 
 
 class RoundTrips(NamedTuple):
-    """Holds the round trips of a connection in seconds, as the kernel has measured them."""
+    """A connection's round-trip times in seconds, as measured by the kernel."""
 
     least: float
-    """The kernel looks back as far as `net.ipv4.tcp_min_rtt_wlen` says, which is five minutes by default."""
+    """Minimum RTT over the window `net.ipv4.tcp_min_rtt_wlen`, which is five minutes by default."""
     smoothed: float
-    """This is a mean of about the last eight round trips."""
+    """Moving average of roughly the last eight round trips."""
 
 
 def round_trips(sock: Socket) -> RoundTrips | None:
-    """Return the connection's round trips, or None if the kernel does not tell them."""
+    """Return the connection's round-trip times, or None if the kernel does not report them."""
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIPS.size)
     except OSError:
@@ -260,7 +260,7 @@ def bound(listener: Socket) -> Address:
 
 
 def peer_address(sock: Socket) -> str:
-    """Return the peer's address as text, or "?" if the connection is closed."""
+    """Return the peer's address as a string, or "?" if the connection is closed."""
     try:
         address = sock.getpeername()
     except OSError:
@@ -275,7 +275,7 @@ def text(address: Address) -> str:
 
 
 def addresses(host: str) -> list[str]:
-    """Return the IP addresses of a host, or none if its name cannot be resolved. This waits for the name servers."""
+    """Return the IP addresses of a host, or an empty list if its name cannot be resolved. Blocks on DNS."""
     try:
         found = _resolve((host, 1))
     except OSError:
@@ -284,9 +284,9 @@ def addresses(host: str) -> list[str]:
 
 
 def name_of(address: str) -> str:
-    """Return the host name of an address if that name resolves back to the address, and otherwise "".
+    """Return the host name of an address if that name resolves back to the address, and "" otherwise.
 
-    This waits for the name servers.
+    Blocks on DNS.
     """
     try:
         name = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].lower().removesuffix(".")
@@ -296,7 +296,7 @@ def name_of(address: str) -> str:
 
 
 def is_local(address: str) -> bool:
-    """Return True for an address of this host. No packet is sent."""
+    """Return True if `address` belongs to this host. No packet is sent."""
     try:
         parsed = ip_address(address)
     except ValueError:
@@ -305,7 +305,7 @@ def is_local(address: str) -> bool:
         return True
     if parsed.version != 4 or parsed.is_multicast or parsed.is_unspecified:
         return False
-    # Packets to the second IPv4 address of a subnet leave from the first. Binding alone proves nothing, because
+    # For a secondary IPv4 address in a subnet, `source` returns the primary one. Binding alone proves nothing, because
     # `ip_nonlocal_bind` allows it for any address.
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
@@ -317,7 +317,7 @@ def is_local(address: str) -> bool:
 
 
 def source(address: str) -> str:
-    """Return the local address from which packets to `address` would leave, or "" without a route. None is sent."""
+    """Return the source address for packets to `address`, or "" if there is no route. No packet is sent."""
     try:
         family, _, _, where = _resolve((address, 9))[0]
         with socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -370,7 +370,7 @@ def send_datagram(path: str, data: bytes) -> None:
 
 
 def bind_unix(path: str) -> Socket:
-    """Return a non-blocking Unix socket at `path`, which does not listen yet. Raises `OSError`."""
+    """Return a non-blocking Unix socket that is bound to `path` but not yet listening. Raises `OSError`."""
     listener = socket.socket(socket.AF_UNIX)
     forks.release(listener.fileno())
     try:
@@ -383,7 +383,7 @@ def bind_unix(path: str) -> Socket:
 
 
 def is_listened_at(path: str) -> bool:
-    """Return True if a process listens at this Unix socket. Raises `OSError` if that cannot be found out."""
+    """Return True if a process is listening on this Unix socket. Raises `OSError` if that cannot be determined."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         try:
@@ -396,7 +396,7 @@ def is_listened_at(path: str) -> bool:
 
 
 def remove_dead_socket(path: str) -> None:
-    """Remove the socket that a dead process has left. Raises `EADDRINUSE` if a process answers there."""
+    """Remove a stale socket file left by a dead process. Raises `EADDRINUSE` if a process is listening on it."""
     if is_listened_at(path):
         raise OSError(errno.EADDRINUSE, "another process answers there")
     if is_socket(Path(path)):

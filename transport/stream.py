@@ -1,4 +1,4 @@
-"""Provides a blocking connection with deadlines, for handshakes, joining, snapshots and other single exchanges."""
+"""A blocking connection with deadlines, for handshakes, joining, snapshots and other one-off exchanges."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _READ_BYTES: Final = 64 * limits.KIB
 _LINGER_SECONDS: Final = 0.5
 _LINGER_BYTES: Final = 64 * limits.KIB
 _WINDOW_POLL_SECONDS: Final = 0.002
-"""A full window is looked at again after this long, because the kernel does not signal an acknowledgement."""
+"""Polling interval while the send window is full, since the kernel does not signal when an ACK arrives."""
 
 
 class Stream:
     """Sends and receives values over one TLS connection.
 
-    Only one thread at a time may use it, and never the tick thread. Any other thread may call `abort` meanwhile.
+    Only one thread at a time may use it, and never the tick thread. Any other thread may call `abort` concurrently.
     """
 
     peer: str = ""
@@ -41,7 +41,7 @@ class Stream:
     member: PeerCertificate | None = None
     """The certificate by which the peer was admitted as a member, or None for other peers."""
     ends: float = float("inf")
-    """After this time of the monotonic clock no call waits any longer, whatever its own timeout."""
+    """Overall deadline, as a monotonic time. No call waits beyond it, whatever its own timeout."""
 
     def __init__(self, sock: Socket, channel: Channel) -> None:
         self.socket = sock
@@ -52,16 +52,16 @@ class Stream:
         self._window = SendWindow()
 
     def authenticated(self, certificate: PeerCertificate, label: str = "") -> None:
-        """Note that the peer was admitted as the member with this certificate."""
+        """Record that the peer was admitted as the member with this certificate."""
         self.member = certificate
         self.peer = certificate.subject.node_id
         self.label = label or self.peer
         self.peer_certificate = certificate.pem
 
     def handshake(self, deadline: float) -> None:
-        """Complete the TLS handshake before `deadline`, by the monotonic clock.
+        """Complete the TLS handshake before `deadline`, a monotonic time.
 
-        Raises `Refused` or `OSError`, which is a `TimeoutError` if the time is over.
+        Raises `Refused` or `OSError`; the latter is a `TimeoutError` if the deadline passes.
         """
         try:
             while not self.channel.handshake():
@@ -71,9 +71,10 @@ class Stream:
             self._write(deadline)
 
     def send(self, value: Value, timeout: float = limits.FRAME_SECONDS) -> None:
-        """Send one value within `timeout` seconds. Raises `Unavailable` when the connection is lost or too slow.
+        """Send one value within `timeout` seconds. Raises `Unavailable` if the connection is lost or too slow.
 
-        It sends no faster than the line carries, so that the cluster's other messages do not wait behind it.
+        Sending is paced to the capacity of the network path, so that the cluster's other messages do not queue behind
+        it.
         """
         try:
             self.channel.write(frames.encode(value))
@@ -100,29 +101,29 @@ class Stream:
         return self._unread.popleft()
 
     def take_unread(self) -> list[Value]:
-        """Remove and return the values that `receive` has not returned yet.
+        """Remove and return the decoded values that `receive` has not returned yet.
 
-        They are for the link that takes over the connection.
+        Used by the link that takes over the connection.
         """
         values = list(self._unread)
         self._unread.clear()
         return values
 
     def close(self) -> None:
-        """Close the connection; unread values are dropped. A further call does no harm."""
+        """Close the connection, dropping unread values. Idempotent."""
         self.channel.end()
         with contextlib.suppress(OSError):  # The peer may have closed it already.
             self._write(time.monotonic())
         self.socket.close()
 
     def abort(self) -> None:
-        """Make the thread that uses the stream fail now; that thread closes it. Any thread may call this."""
+        """Make the thread that is using the stream fail immediately; that thread closes it. Thread-safe."""
         sockets.abort(self.socket)
 
     def close_with(self, value: Value = None) -> None:
-        """Send a last `value`, unless it is None, and close.
+        """Send a final `value`, unless it is None, and close.
 
-        This reads on for a moment, because closing a socket with unread bytes resets the connection, and the value
+        This keeps reading for a moment, because closing a socket with unread data resets the connection, and the value
         might be lost.
         """
         deadline = time.monotonic() + _LINGER_SECONDS
@@ -141,7 +142,7 @@ class Stream:
             self._send_all(data, deadline)
 
     def _write_paced(self, deadline: float) -> None:
-        """Do as `_write` does, within the `SendWindow`."""
+        """Like `_write`, but paced by the `SendWindow`."""
         round_trips = sockets.round_trips(self.socket)
         if round_trips is None:
             self._write(deadline)
@@ -153,12 +154,12 @@ class Stream:
                 self._send_all(rest[:room], deadline)
                 rest = rest[room:]
             elif sockets.is_peer_full(self.socket):
-                self._send_all(rest, deadline)  # The kernel keeps the rest, so both ends may send before they receive.
+                self._send_all(rest, deadline)  # The kernel buffers the rest, so both sides can send before receiving.
                 return
             elif now >= min(deadline, self.ends):
                 raise TimeoutError("too slow")
             elif sockets.has_ended(self.socket, _WINDOW_POLL_SECONDS):
-                self._send_all(rest, deadline)  # This raises the kernel's reason.
+                self._send_all(rest, deadline)  # Raises the kernel's error.
                 return
 
     def _send_all(self, data: bytes | memoryview, deadline: float) -> None:

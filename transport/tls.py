@@ -1,22 +1,22 @@
-"""Provides TLS 1.3 with mutual authentication. This is the only module that imports `ssl`.
+"""TLS 1.3 with mutual authentication. This is the only module that imports `ssl`.
 
-TLS runs through memory (`ssl.MemoryBIO`) and never over the socket itself. So a partial write never has to be repeated
-with the same buffer, and no plaintext stays pending inside TLS while the socket is quiet. Also, one system call moves
-up to 256 KiB instead of one record, and the same `Channel` serves blocking streams and polled links.
+TLS runs over memory buffers (`ssl.MemoryBIO`), never over the socket itself. As a result, a partial write never has to
+be retried with the same buffer, and no plaintext stays pending inside TLS while the socket is quiet. Also, one system
+call moves up to 256 KiB instead of one record, and the same `Channel` serves both blocking streams and polled links.
 
 The TLS contexts of `Credentials` follow these rules:
 
-* Each set of roots gets its own pair of contexts, because a context cannot forget a root.
-* There are no session tickets, so that every connection is authenticated in full.
-* Host names are not checked. A peer is identified by the URI in its certificate, and by its pinned key.
-* Among members a certificate holds while its generation is trusted and its key is pinned, whatever its dates. Renewing
-  needs links: a cluster that was switched off until all had expired, or that minted them while its clocks were ahead,
-  could otherwise never renew them.
+* Each set of roots gets its own pair of contexts, because a root cannot be removed from a context.
+* There are no session tickets, so that every connection is fully authenticated.
+* Host names are not checked. A peer is identified by the URI in its certificate and by its pinned key.
+* Among members, a certificate is valid as long as its generation is trusted and its key is pinned, regardless of its
+  dates. Renewal needs links, so a cluster that was switched off until all its certificates expired, or that minted them
+  while its clocks were ahead, could otherwise never renew them.
 * The server requests a certificate, but also accepts a peer without one (`CERT_OPTIONAL`). Such a peer can only join.
   An invalid certificate fails the handshake.
 
 A TLS 1.3 client finishes its handshake before the server has verified the client's certificate. Only the server's
-hello, read through the channel, proves that it was accepted.
+hello, read through the channel, proves that the certificate was accepted.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _VERIFY_REASONS: Final = {
     20: "untrusted",
     21: "untrusted",
 }
-"""Maps OpenSSL's codes X509_V_ERR_* to the reasons for a refusal. Any other code gives the reason "certificate"."""
+"""Refusal reasons by OpenSSL X509_V_ERR_* code. Any other code maps to "certificate"."""
 
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
@@ -62,12 +62,12 @@ _ALERT_REASONS: Final = {
     "HTTP_REQUEST": "not-tls",
     "PACKET_LENGTH_TOO_LONG": "not-tls",
 }
-"""Maps values of `SSLError.reason` to the reasons for a refusal. Any other value gives the reason "tls"."""
+"""Refusal reasons by `SSLError.reason`. Any other value maps to "tls"."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCertificate:
-    """Holds a peer's certificate that `Credentials.verify` has accepted."""
+    """A peer's certificate that `Credentials.verify` has accepted."""
 
     pem: bytes
     subject: SubjectId
@@ -75,18 +75,17 @@ class PeerCertificate:
 
 
 class Credentials:
-    """Holds an identity and the trusted roots, as a pair of TLS contexts. It is immutable, so any thread may use it.
+    """An identity and the trusted roots, as a pair of TLS contexts. Immutable, so any thread may use it.
 
-    Creating a context takes a millisecond, and a new generation replaces the roots three times on all nodes, often
-    without a connection in between. So contexts are created on first use, except for a new identity, which must be
-    known to work.
+    Creating a context takes a millisecond, and a new generation replaces the roots three times on every node, often
+    with no connection in between. Contexts are therefore created lazily, except for a new identity, which must be known
+    to work.
     """
 
     def __init__(self, identity: Identity, roots: Sequence[bytes], before: Credentials | None = None) -> None:
-        """Make the credentials that replace those in `before`, if there are any.
+        """Create credentials. `before` is the credentials that they replace, if any.
 
-        Raises `Rejected` if the key, the certificate, the names and the roots do not belong together. The dates are not
-        checked.
+        Raises `Rejected` if the key, the certificate, the names and the roots do not match. Dates are not checked.
         """
         subject = certificates.subject_of(identity.certificate)
         if subject != SubjectId(identity.cluster_id, identity.generation, identity.node_id):
@@ -131,16 +130,16 @@ class Credentials:
         return Channel(self._client_context, server_side=False)
 
     def verify(self, channel: Channel) -> PeerCertificate | None:
-        """Verify and return the peer's certificate after the handshake, or return None if it has sent none.
+        """Verify and return the peer's certificate after the handshake, or return None if the peer sent none.
 
-        TLS has accepted a chain to any trusted root. This checks that the root is the one of the generation in the
-        certificate's name, and that the certificate is a node's. Raises `Refused` otherwise.
+        TLS has already accepted a chain to any trusted root. This also checks that the root belongs to the generation
+        named in the certificate, and that it is a node certificate. Raises `Refused` otherwise.
         """
         der = channel.peer_certificate()
         return None if der is None else self.verify_certificate(der)
 
     def verify_certificate(self, der: bytes) -> PeerCertificate:
-        """Do the same as `verify` for a certificate (DER) from any TLS connection."""
+        """Like `verify`, but for a certificate (DER) from any TLS connection."""
         try:
             pem = certificates.pem_of(der)
             subject = certificates.subject_of(pem)
@@ -158,14 +157,14 @@ class Credentials:
 
 
 def unverified() -> Channel:
-    """Return a channel that shows no certificate and accepts any server. It serves the first step of joining."""
+    """Return a channel that presents no certificate and accepts any server, for the first step of joining."""
     return Channel(_context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_NONE), server_side=False)
 
 
 def rooted(root: bytes, *, check_dates: bool = True) -> Channel:
-    """Return a channel that shows no certificate and accepts only a server with a certificate of `root` (PEM).
+    """Return a channel that presents no certificate and only accepts a server certificate issued by `root` (PEM).
 
-    It serves the second step of joining.
+    Used for the second step of joining.
     """
     return Channel(
         _context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED, [root], check_dates=check_dates), server_side=False
@@ -173,18 +172,18 @@ def rooted(root: bytes, *, check_dates: bool = True) -> Channel:
 
 
 def web_context(certificate: os.PathLike[str], key: os.PathLike[str], roots: Sequence[bytes]) -> ssl.SSLContext:
-    """Return the TLS context for the web server, whose clients may show a certificate of one of the `roots`.
+    """Return the TLS context for the web server, whose clients may present a certificate issued by one of `roots`.
 
-    Raises `OSError` for unusable files.
+    Raises `OSError` if the files are unusable.
     """
     context = _context(ssl.PROTOCOL_TLS_SERVER, ssl.CERT_OPTIONAL, roots)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Many load balancers' probes know no later one.
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Many load balancers' probes support nothing newer.
     context.load_cert_chain(certificate, key, password="")
     return context
 
 
 def temporary_web_context(identity: Identity) -> ssl.SSLContext:
-    """Return the TLS context for the web server of a host without a node, which asks no client for a certificate."""
+    """Return the TLS context for the web server of a host without a node. It requests no client certificate."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE, identity=identity)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     return context
@@ -193,16 +192,16 @@ def temporary_web_context(identity: Identity) -> ssl.SSLContext:
 Context = ssl.SSLContext
 
 WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-"""A non-blocking read raises one of these errors when nothing has arrived."""
+"""The errors that a non-blocking read raises when no data is available."""
 
 
 def connect_external(
     sock: Socket, name: str, files: tuple[str, str, str], on_socket: Callable[[Socket], None]
 ) -> ssl.SSLSocket:
-    """Begin TLS with the external server `name` over a connected socket.
+    """Start TLS with the external server `name` over a connected socket.
 
-    `files` are those of `outbound.Files`. `on_socket` receives the socket that `sockets.abort` must be given from now
-    on. Raises `OSError`, also for unusable files.
+    `files` is an `outbound.Files` tuple. `on_socket` receives the wrapped socket, which replaces `sock` as the one to
+    pass to `sockets.abort`. Raises `OSError`, including for unusable files.
     """
     ca, certificate, key = files
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -212,7 +211,7 @@ def connect_external(
     else:
         context.load_default_certs()
     if certificate:
-        context.load_cert_chain(certificate, key or None, password="")  # A password prompt would wait for ever.
+        context.load_cert_chain(certificate, key or None, password="")  # A password prompt would hang forever.
     secured = context.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
     try:
         on_socket(secured)
@@ -231,29 +230,29 @@ def finish(sock: Socket) -> None:
 
 
 def reason(error: OSError) -> str:
-    """Return the description of a TLS error, or "" for any other."""
+    """Return the description of a TLS error, or "" for any other error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the receiver's certificate: {error.verify_message}"
     return (error.reason or "").lower().replace("_", " ") if isinstance(error, ssl.SSLError) else ""
 
 
 class Channel:
-    """Holds the TLS state of one connection, without its socket. Only one thread at a time may use it."""
+    """The TLS state of one connection, without its socket. Only one thread at a time may use it."""
 
     def __init__(self, context: ssl.SSLContext, *, server_side: bool) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self.is_drained = False
-        """This is True if `read_into` has nothing until the next `feed`.
+        """True if `read_into` has nothing to return until the next `feed`.
 
-        Finding that out by an exception would cost as much as a read.
+        Detecting this through an exception would cost as much as a read.
         """
 
     def handshake(self) -> bool:
         """Advance the handshake, and return True once it is complete.
 
-        Raises `Refused` if it fails. Whatever the outcome, `drain` may have bytes to send afterwards.
+        Raises `Refused` if it fails. Whatever the outcome, `drain` may have bytes to send afterward.
         """
         try:
             self._tls.do_handshake()
@@ -287,7 +286,7 @@ class Channel:
             raise ConnectionResetError("the peer has closed the connection") from error
         except ssl.SSLError as error:
             raise _translate_error(error) from error
-        if count == 0:  # `ssl` reports a regular close as an empty read.
+        if count == 0:  # `ssl` reports a clean shutdown as an empty read.
             raise ConnectionResetError("the peer has closed the connection")
         self.is_drained = count < len(room) and not self._incoming.pending and not self._incoming.eof
         return count
@@ -300,14 +299,14 @@ class Channel:
             raise ConnectionResetError("the connection has ended") from error
 
     def end(self) -> None:
-        """Queue the close alert: unlike the end of the TCP connection, it cannot be forged."""
+        """Queue the TLS close alert. Unlike a TCP close, it cannot be forged."""
         try:
             self._tls.unwrap()
-        except ssl.SSLError:  # The peer's own alert is not awaited, or there is no session.
+        except ssl.SSLError:  # We do not wait for the peer's own alert, or there is no session.
             return
 
     def drain(self) -> bytes:
-        """Remove and return the encrypted bytes that wait to be sent."""
+        """Remove and return the encrypted bytes that are waiting to be sent."""
         return self._outgoing.read()
 
     def peer_certificate(self) -> bytes | None:
@@ -339,9 +338,9 @@ def _context(
 
 
 def _load_identity(context: ssl.SSLContext, identity: Identity) -> None:
-    """Load the certificate and the key from a file in anonymous memory.
+    """Load the certificate and the key through an anonymous in-memory file.
 
-    `ssl` reads them from files only, and the key must not be written to a disk again.
+    `ssl` can only read them from files, and the key must not be written to disk again.
     """
     try:
         with memory_file("raftcluster-identity", identity.certificate + b"\n" + identity.key) as descriptor:

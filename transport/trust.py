@@ -1,4 +1,4 @@
-"""Holds the credentials and the members that this node accepts at present, for all threads of the transport."""
+"""The credentials and members that this node currently accepts, shared by all of the transport's threads."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ class PeerConnection:
 
 
 class Trust:
-    """Holds the credentials and the members.
+    """This node's credentials and the current members.
 
-    Any thread may replace either as a whole. A reader takes one reference and uses only that.
+    Any thread may replace either one as a whole. A reader must fetch the reference once and use only that.
     """
 
     def __init__(self, identity: Identity, roots: Sequence[bytes], about: Mapping[str, Any]) -> None:
         self.credentials = Credentials(identity, roots)
         self.peers: Mapping[str, Peer] = {}
         self.changed = False
-        """Each replacement sets this to True. The tick thread then clears it, and checks its links again."""
+        """Set whenever credentials or members are replaced. The tick thread clears it and rechecks its links."""
         self._former_labels: dict[str, str] = {}
         self._about = dict(about)
 
@@ -51,7 +51,7 @@ class Trust:
         return self.credentials.identity.cluster_id
 
     def label(self, node_id: str) -> str:
-        """Return for logs the name of a member, or of one that was removed since the start, and otherwise `node_id`."""
+        """Return a member's name for logs, even if it was removed since startup. Fall back to `node_id`."""
         peer = self.peers.get(node_id)
         return self._former_labels.get(node_id, node_id) if peer is None else peer.label
 
@@ -62,7 +62,7 @@ class Trust:
         self.changed = True
 
     def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
-        """Replace the credentials. Raises `Rejected`; then nothing has changed."""
+        """Replace the credentials. Raises `Rejected`, in which case nothing has changed."""
         if (identity.cluster_id, identity.node_id) != (self.cluster_id, self.node_id):
             raise Rejected(f"{identity} is not of {self.node_id} in {self.cluster_id}", subject=identity.node_id)
         self.credentials = Credentials(identity, roots, self.credentials)
@@ -73,11 +73,11 @@ class Trust:
         return handshake.hello(self.cluster_id, kind, self._about)
 
     def describe(self, about: Mapping[str, Value]) -> None:
-        """Replace these fields of the hello."""
+        """Update the given fields of the hello."""
         self._about = {**self._about, **about}
 
     def admit(self, certificate: PeerCertificate) -> Peer:
-        """Return the member with this certificate. Raises `Refused` when it is not a member, or not any more."""
+        """Return the member with this certificate. Raises `Refused` if its holder is not, or no longer, a member."""
         subject = certificate.subject
         if subject.generation not in self.credentials.roots:
             trusted = ", ".join(map(str, sorted(self.credentials.roots)))
