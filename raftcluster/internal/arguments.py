@@ -1,4 +1,4 @@
-"""Arguments of the public API as programs give them: converted where their meaning is clear, else rejected by name."""
+"""Parsing and validation of public API arguments: converted if their meaning is clear, otherwise rejected by name."""
 
 from __future__ import annotations
 
@@ -42,17 +42,17 @@ _LONGEST_WAIT: Final = threading.TIMEOUT_MAX / 2
 
 
 class WrittenAddress(NamedTuple):
-    """The parts of an address as the user has written it."""
+    """The parts of an address as the user wrote it."""
 
     host: str
     port: int | None
 
 
 def to_address(given: object, name: str, default_port: int | None = None) -> tuple[str, int]:
-    """Return the host and the port of such a pair, of "host:port" or of "[IPv6]:port".
+    """Convert a (host, port) pair, "host:port" or "[IPv6]:port" to a (host, port) tuple.
 
-    With a `default_port`, a text may leave the port out, and an IPv6 address then needs no brackets. Raises `Rejected`,
-    which names the parameter `name`, and the right spelling if there is one.
+    With a `default_port`, a string may omit the port, in which case an IPv6 address needs no brackets. Raises
+    `Rejected`, naming the parameter `name` and suggesting the correct spelling if there is one.
     """
     pair = given
     if isinstance(given, str) and (found := split_address(given)):
@@ -72,7 +72,7 @@ def to_address(given: object, name: str, default_port: int | None = None) -> tup
 
 
 def split_address(text: str) -> WrittenAddress | None:
-    """Return the parts of "host", "host:port", "IPv6" or "[IPv6]:port", or None if the text is none of these."""
+    """Split "host", "host:port", "IPv6" or "[IPv6]:port" into its parts. Return None for any other string."""
     host = text.strip()
     port = None
     if found := _HOST_AND_PORT.fullmatch(host):
@@ -80,7 +80,7 @@ def split_address(text: str) -> WrittenAddress | None:
         port = int(found[2])
         if port > _LAST_PORT:
             return None
-    # The brackets need not be a pair, because the first and the last entry of a list such as [a, b] have only one.
+    # The brackets need not be balanced, because the first and last entries of a list such as [a, b] have only one.
     host = host.strip("[]")
     if not _HOST.fullmatch(host) or (":" in host and not is_address(host)):
         return None
@@ -88,9 +88,9 @@ def split_address(text: str) -> WrittenAddress | None:
 
 
 def spell_address(text: str, prefix: str = "") -> str:
-    """Return how the address that `text` probably means is written, for the remedy of an error.
+    """Suggest the correct spelling of the address that `text` probably means, for an error's remedy.
 
-    An ambiguous text gets a spelling for each of its meanings. Each spelling begins with `prefix`.
+    An ambiguous string gets one spelling per meaning. Each spelling starts with `prefix`.
     """
     text = _SCHEME.sub("", text.strip()[:300]).rstrip("/")
     spellings = []
@@ -106,10 +106,10 @@ def spell_address(text: str, prefix: str = "") -> str:
 
 
 def with_brackets(text: str) -> str:
-    """Return a text that is known to end in a port, with the brackets that its IPv6 address lacks.
+    """Add the missing brackets around an IPv6 address, in a string that is known to end in a port.
 
-    A text such as ::1:9777 is also an address without a port, so `to_address` does not guess. But the status names the
-    members in this way, and the command line and the policy server have been released with that spelling.
+    A string such as ::1:9777 is also a valid address without a port, so `to_address` does not guess. However, the
+    status lists members in this form, and released versions of the command line and the policy server accept it.
     """
     host, _, port = text.strip().rpartition(":")
     host = host.strip("[]")
@@ -119,13 +119,13 @@ def with_brackets(text: str) -> str:
 
 
 def host_of(address: str) -> str:
-    """Return the host of a "host:port" that a node has written, or "" if the text is no such address."""
+    """Return the host of a "host:port" string written by a node, or "" if the string is not such an address."""
     found = split_address(with_brackets(address))
     return "" if found is None or found.port is None else found.host
 
 
 def is_address(text: str) -> bool:
-    """Return True for an IP address."""
+    """Return True if `text` is an IP address."""
     try:
         ip_address(text)
     except ValueError:
@@ -134,19 +134,19 @@ def is_address(text: str) -> bool:
 
 
 def plain_name(name: str) -> str:
-    """Return a host name as it is compared: in lower case, without the root's dot."""
+    """Normalize a host name for comparison: lowercase, without the trailing dot."""
     return name.strip().lower().rstrip(".")
 
 
 def to_names(given: Iterable[str]) -> list[str]:
-    """Return a list of names; a single one is not split into its letters."""
+    """Return a list of names. A single string counts as one name and is not split into characters."""
     return [given] if isinstance(given, str) else list(given)
 
 
 def to_networks(given: str) -> list[str]:
-    """Return the networks that make up a range such as "192.0.2.10-192.0.2.20", or nothing if the text is no range.
+    """Return the networks that make up a range such as "192.0.2.10-192.0.2.20", or [] if `given` is not a range.
 
-    Raises `Rejected` if the range ends before it begins.
+    Raises `Rejected` if the range ends before it starts, or mixes IP versions.
     """
     first, _, last = given.partition("-")
     try:
@@ -160,9 +160,9 @@ def to_networks(given: str) -> list[str]:
 
 
 def to_seconds(given: str, name: str) -> float:
-    """Return the seconds of a duration such as "90", "5m", "1h30m" or "2 days", as an int if they are whole.
+    """Convert a duration such as "90", "5m", "1h30m" or "2 days" to seconds, as an int if they are whole.
 
-    An error names the parameter `name`.
+    `name` is the parameter's name, for the error message.
     """
     text = given.strip().lower()
     if re.fullmatch(_NUMBER, text):
@@ -174,14 +174,14 @@ def to_seconds(given: str, name: str) -> float:
 
 
 def to_switch(text: str, otherwise: Any = None) -> Any:
-    """Return True for a word such as "yes", "on" or "1", False for its opposite, and `otherwise` for any other text."""
+    """Return True for a word such as "yes", "on" or "1", False for their opposites, and `otherwise` for the rest."""
     return _SWITCHES.get(text.strip().lower(), otherwise)
 
 
 def to_count(given: object, name: str) -> int:
-    """Return the parameter `name`, a limit or a position in a list of changes, as a number that a table can take.
+    """Convert the parameter `name`, a limit or a position in a list of changes, to an integer that a table accepts.
 
-    A negative one counts as 0, and a huge one as the largest. Raises `Rejected` for anything but a number.
+    The value is clamped to the range from 0 to `_LARGEST_COUNT`. Raises `Rejected` if it is not a number.
     """
     if not isinstance(given, _NUMBERS) or (isinstance(given, float) and math.isnan(given)):
         raise invalid(name, given, "give a whole number")
@@ -189,7 +189,7 @@ def to_count(given: object, name: str) -> int:
 
 
 def to_staleness(consistency: Any) -> float | None:
-    """Return the seconds that a read which is not `local` may trail, or None for a linearizable one."""
+    """Return the maximum staleness in seconds for a read that is not `local`, or None for a linearizable read."""
     if consistency == "linearizable":
         return None
     try:
@@ -202,9 +202,9 @@ def to_staleness(consistency: Any) -> float | None:
 
 
 def read_limited(file: IO[bytes], most: int, remedy: str, name: str = "") -> bytes:
-    """Return the content of a file or pipe.
+    """Return the contents of a file or pipe.
 
-    Raises `Rejected` if it cannot be read, or as soon as it has more than `most` bytes.
+    Raises `Rejected` if it cannot be read, or as soon as it exceeds `most` bytes.
     """
     name = name or str(getattr(file, "name", "<stdin>"))
     try:
@@ -217,17 +217,17 @@ def read_limited(file: IO[bytes], most: int, remedy: str, name: str = "") -> byt
 
 
 def to_text(content: bytes) -> str:
-    """Decode a file as people save it, and return its text with LF as the line end and without byte order marks.
+    """Decode a text file in any common encoding, normalizing line endings to LF and removing byte order marks.
 
-    UTF-8, UTF-16 and UTF-32 are recognised. A line that is none of them is read as Windows-1252, which includes
+    UTF-8, UTF-16 and UTF-32 are recognized. A line that is none of these is read as Windows-1252, which includes
     Latin-1.
     """
     if wide := wide_encoding(content):
         content = content.decode(wide, "replace").encode()
     content = content.replace(codecs.BOM_UTF8, b"")
-    for line_end in (b"\r\r\n", b"\r\n", b"\r"):  # A regular expression takes 200 bytes of memory for each.
+    for line_end in (b"\r\r\n", b"\r\n", b"\r"):  # A regex would take 200 bytes of memory per match.
         content = content.replace(line_end, b"\n")
-    content = content.removesuffix(b"\x1a")  # DOS ends a file with it.
+    content = content.removesuffix(b"\x1a")  # The DOS end-of-file marker.
     try:
         return content.decode()
     except UnicodeDecodeError:
@@ -235,9 +235,9 @@ def to_text(content: bytes) -> str:
 
 
 def wide_encoding(content: bytes) -> str | None:
-    """Return the content's encoding if that is UTF-32 or UTF-16.
+    """Return the content's encoding if it is UTF-32 or UTF-16, and None otherwise.
 
-    It is recognised by a byte order mark, or by a beginning that has mostly ASCII characters in that encoding.
+    The encoding is detected by a byte order mark, or by the start of the content being mostly ASCII in that encoding.
     """
     for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
         head = content[:256].decode(encoding, "replace")
@@ -254,8 +254,8 @@ def _decode_line(line: bytes) -> str:
 
 
 def check_deadline(deadline: object) -> None:
-    """Raise `Rejected` unless a thread can wait for this many seconds."""
-    if not (isinstance(deadline, _NUMBERS) and -_LONGEST_WAIT < deadline < _LONGEST_WAIT):  # This refuses NaN, too.
+    """Raise `Rejected` unless `deadline` is a number of seconds that a thread can wait for."""
+    if not (isinstance(deadline, _NUMBERS) and -_LONGEST_WAIT < deadline < _LONGEST_WAIT):  # Also rejects NaN.
         raise invalid("deadline", deadline, "give seconds")
 
 
@@ -269,5 +269,5 @@ def check_not_async(name: str, function: object) -> None:
 
 
 def invalid(name: str, given: object, remedy: str) -> Rejected:
-    """Return the error for the parameter `name`."""
+    """Return the error for an invalid value of the parameter `name`."""
     return Rejected(f"{name}={given!r:.80} is invalid", subject=name, remedy=remedy)

@@ -1,4 +1,4 @@
-"""The one loop of all background work: take a step, pause, and after a defect raise an alarm and try again."""
+"""The loop behind all background work: run a step, pause, and on an unexpected error raise an alarm and retry."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from raftcluster.internal.supervision import SupervisedPart, join_thread
 from raftcluster.internal.waiting.flags import Flag
 
 UNTIL_WOKEN: Final = math.inf
-"""A step returns this pause if there is nothing to do before the next `wake`."""
+"""The pause that a step returns if there is nothing to do until the next `wake`."""
 
 log = logging.getLogger("raftcluster.background")
 
 
 class Background(ABC):
-    """A supervised thread that repeats `_step` from `start` until `close`. Any thread may call its methods."""
+    """A supervised thread that runs `_step` repeatedly from `start` until `close`. Its methods are thread-safe."""
 
     def __init__(
         self,
@@ -34,12 +34,12 @@ class Background(ABC):
         """Prepare the thread.
 
         Args:
-            name: The thread is called `raftcluster-NAME`, also in the log and in the alarm.
-            is_needed: Unless this is true, the thread never starts.
-            first_pause: The seconds before the first step.
-            postpone_seconds: The pause after a step has raised `RaftclusterError`, as calls do without a quorum or
-                while the node stops. With None, such an error is a defect like any other exception.
-            close_seconds: The longest wait of `close` for the thread. With None it waits until that has ended.
+            name: The thread is named `raftcluster-NAME`, including in the log and in the alarm.
+            is_needed: If False, the thread never starts.
+            first_pause: Seconds before the first step.
+            postpone_seconds: Seconds to pause after a step raises `RaftclusterError`, as calls do without a quorum or
+                while the node is stopping. If None, such an error is treated as a defect, like any other exception.
+            close_seconds: How long `close` waits for the thread. If None, it waits until the thread exits.
         """
         self._is_needed = is_needed
         self._first_pause = first_pause
@@ -52,7 +52,7 @@ class Background(ABC):
         self._thread_lock = threading.Lock()
 
     def start(self) -> None:
-        """Start the thread, unless it was started or closed before. Raises `RuntimeError` if the system refuses."""
+        """Start the thread, unless it was already started or closed. Raises `RuntimeError` if the OS refuses."""
         with self._thread_lock:
             if self._is_needed and self._thread is None and not self._closed.is_set():
                 thread = self._supervised.new_thread(self._run)
@@ -60,34 +60,35 @@ class Background(ABC):
                 self._thread = thread
 
     def wake(self) -> None:
-        """End the pause between two steps. This never waits, and does not shorten the pause after a defect."""
+        """Cut short the pause between two steps. Never blocks, and does not shorten the backoff after a defect."""
         self._wake.set()
 
     def join(self, seconds: float | None = None) -> None:
-        """Wait for the end of the thread, unless this is called on it."""
+        """Wait for the thread to exit, unless called from that thread."""
         with self._thread_lock:
             thread = self._thread
         join_thread(thread, seconds)
 
     def close(self) -> None:
-        """End the thread after its current step. A second call does nothing."""
+        """Stop the thread after its current step. Idempotent."""
         self._closed.set()
         self._wake.set()
         self.join(self._close_seconds)
 
     @abstractmethod
     def _step(self) -> float | None:
-        """Do the work that is due. Return the seconds until the next step, or None if the work is done for good.
+        """Do the work that is due. Return the seconds until the next step, or None if the work is finished for good.
 
-        A step that returns shows that the part works. One that may last for ever must call `note_working` itself.
+        Returning from a step tells the supervisor that the part works. A step that may run forever must call
+        `note_working` itself.
         """
 
     def _pause(self, seconds: float) -> None:
-        """Wait between two steps. A part that waits for something else than `wake` overrides this."""
+        """Wait between two steps. Override this to wait for something other than `wake`."""
         self._wake.wait(None if seconds == UNTIL_WOKEN else seconds)
 
     def _finish(self) -> None:
-        """Do the last work before the thread ends."""
+        """Do any final work before the thread exits."""
 
     def _run(self) -> None:
         pause: float | None = self._first_pause
@@ -106,11 +107,11 @@ class Background(ABC):
                     self._closed.wait(self._supervised.note_defect(error))
                     pause = 0.0
         self._finish()
-        self._supervised.note_working()  # A part may be closed while its node goes on.
+        self._supervised.note_working()  # A part may be closed while its node keeps running.
 
 
 class BackgroundTask(Background):
-    """Background work whose step is a function. A function that returns None runs until it has succeeded once."""
+    """Background work whose step is a function. A function that returns None is retried until it succeeds once."""
 
     def __init__(self, name: str, step: Callable[[], float | None], *, close_seconds: float | None = None) -> None:
         super().__init__(name, close_seconds=close_seconds)
@@ -118,7 +119,7 @@ class BackgroundTask(Background):
 
     @property
     def is_running(self) -> bool:
-        """True from the start of the thread until its end."""
+        """Whether the thread has started and not yet exited."""
         return self._thread is not None and self._thread.is_alive()
 
     def _step(self) -> float | None:

@@ -1,7 +1,8 @@
-"""Scans a state machine's tables from the end of a range.
+"""Reverse scans of a state machine's tables.
 
-The protocol `ReadTables` is released, and programs implement it, for instance in their tests. So it cannot gain a
-method. The tables of a node have `scan_back` beside it, and other tables are read forwards.
+The `ReadTables` protocol is released, and applications implement it, for instance in their tests, so it cannot gain a
+method. A node's tables provide `scan_back` as an extra. For other implementations, this module falls back to a forward
+scan.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from raftcluster.machine import ReadTables
 
 
 def scan_back(tables: ReadTables, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-    """Return the last `limit` rows with start <= key < stop, the last one first."""
+    """Return the last `limit` rows with start <= key < stop, in descending key order."""
     own_scan = getattr(tables, "scan_back", None)
     if own_scan is not None:
         return own_scan(table, start, stop, limit)  # type: ignore[no-any-return]

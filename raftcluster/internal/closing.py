@@ -1,4 +1,4 @@
-"""The base of what is closed at the end of a `with`."""
+"""A base class for objects that are closed at the end of a `with` block."""
 
 from typing import TYPE_CHECKING, Self
 

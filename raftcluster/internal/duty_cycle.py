@@ -1,7 +1,7 @@
-"""Keeps long work to a share of the time, so that the node's calls, such as checks of mail, go first.
+"""Throttling for background work, so that it does not delay the node's calls, such as greylist checks.
 
-The work is done in steps, and each step earns a rest. With a share of 1/4, a step of 10 ms is followed by a rest of
-30 ms. So the work slows down by itself on a slow or busy host.
+The work runs in steps, with a pause after each in proportion to its cost: with a share of 1/4, a 10 ms step is followed
+by a 30 ms pause. It therefore backs off automatically on a slow or busy host.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from contextlib import contextmanager
 from typing import Final
 
 _LONGEST_REST_SECONDS: Final = 1.0
-"""No rest of a `DutyCycle` is longer than this, because callers wait for its steps."""
+"""Cap on a `DutyCycle`'s pause, because callers block on `DutyCycle.step`."""
 
 
 def rest_after(step_seconds: float, share: float, longest: float = math.inf) -> float:
-    """Return the seconds of rest that keep a step to this share of the time, but at most `longest`."""
+    """Return how long to pause after a step so that it uses only `share` of the time, capped at `longest`."""
     return min(step_seconds / share - step_seconds, longest)
 
 
 class DutyCycle:
-    """Gives the steps of several threads one share together. Any thread but the tick thread may use it."""
+    """A time budget shared by several threads. Thread-safe, but it sleeps, so never use it on the tick thread."""
 
     def __init__(self, share: float, clock: Callable[[], float]) -> None:
-        """All steps together may take this `share` of the time. `clock` measures what a step costs."""
+        """Aim to keep all steps combined to `share` of the time. `clock` measures the cost of a step."""
         self._share = share
         self._clock = clock
         self._lock = threading.Lock()
@@ -34,7 +34,7 @@ class DutyCycle:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Run the block when the previous step and its rest are over."""
+        """Run the block once the previous step and its pause are over."""
         with self._lock:
             time.sleep(max(0.0, self._rest_until - time.monotonic()))
             begun = self._clock()
@@ -43,5 +43,5 @@ class DutyCycle:
             self._rest_until = time.monotonic() + rest
 
     def skip_rest(self) -> None:
-        """Let the next step begin at once."""
+        """Let the next step start immediately."""
         self._rest_until = 0.0

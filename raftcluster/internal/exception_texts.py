@@ -1,15 +1,15 @@
-"""The text of an exception in a program's own code, for the error that its caller gets."""
+"""Formats an exception from application code for the error that the caller receives."""
 
 from __future__ import annotations
 
 from typing import Final
 
 EXCEPTION_CHARACTERS: Final = 500
-"""The text of an exception is cut to this length, since it may quote a whole value. The log has all of it."""
+"""Length to which an exception's message is truncated, since it may quote a whole value. The log has the full text."""
 
 
 def text_of(error: BaseException) -> str:
-    """Return the beginning of the exception's text, in a form that can be sent. It is empty if there is none."""
+    """Return the exception's message, truncated and safe to encode, or "" if it has none."""
     try:
         text = str(error)
     except Exception:  # noqa: BLE001 - The `__str__` of a program's own class may raise anything.
@@ -18,5 +18,5 @@ def text_of(error: BaseException) -> str:
 
 
 def described(name: str, text: str) -> str:
-    """Return the name of an exception's class, followed by its text if it has one."""
+    """Return an exception's class name, followed by its message if it has one."""
     return f"{name}: {text}" if text else name

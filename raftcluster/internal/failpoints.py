@@ -1,8 +1,8 @@
 """Failpoints: places at which a test kills the process, as a crash or a power failure would.
 
-Nothing is armed in production, and a failpoint then costs a look at one variable. Tests arm one with `arm`, or from
+Nothing is armed in production, where a failpoint only costs a check of one variable. Tests arm one with `arm`, or from
 outside with `RAFTCLUSTER_FAILPOINT=name` or `=name:count` (the count-th time that it is reached), which is read at
-import. The process then sends itself SIGKILL, so no handler runs, no buffer is flushed and no lock is released.
+import time. The process then sends itself SIGKILL, so no handler runs, no buffer is flushed and no lock is released.
 """
 
 from __future__ import annotations
@@ -62,36 +62,36 @@ NAMES: Final = {
     "destroy.wipe.directory": "the empty directory is left",
     "destroy.wipe.after": "it is removed, which is not durable",
 }
-"""Maps the name of each failpoint to the state at that moment."""
+"""Each failpoint's name, and the state of the node when it is reached."""
 
 
 _armed: str | None = None
 _passes: Iterator[int] = iter(())
-"""Counts down to 0, at which the process ends. `next` is atomic, so any thread may reach a failpoint."""
+"""Countdown to 0, at which the process is killed. `next` is atomic, so any thread may reach a failpoint."""
 
 
 def reach(name: str) -> None:
-    """Kill the process if `name` is armed. Any thread may call this."""
+    """Kill the process if `name` is armed and its count has run out. May be called from any thread."""
     if _armed is not None and _armed == name and next(_passes, None) == 0:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 def arm(name: str | None, count: int = 1) -> None:
-    """Kill this process when the failpoint `name` is reached for the `count`-th time from now on.
+    """Kill this process when the failpoint `name` is reached for the `count`-th time after this call.
 
-    With None as the name, no failpoint is armed any more. Raises `ValueError` for an invalid argument.
+    A `name` of None disarms the current failpoint. Raises `ValueError` for an invalid argument.
     """
     global _armed, _passes
     if name is not None and (name not in NAMES or count < 1):
         raise ValueError(f"no failpoint {name!r}, or no count {count}")
-    _armed = None  # first, since other threads may reach the former one meanwhile
+    _armed = None  # Disarm first, since other threads may reach the previous failpoint in the meantime.
     if name is not None:
         _passes = iter(range(count - 1, -1, -1))
         _armed = name
 
 
 def environment() -> dict[str, str]:
-    """Return the environment that arms a child process like this one."""
+    """Return the environment variables that arm the same failpoint in a child process."""
     return {} if _armed is None else {VARIABLE: _armed}
 
 

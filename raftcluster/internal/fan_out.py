@@ -1,7 +1,7 @@
-"""Asks several members at the same time, and takes the answers that arrive before a deadline.
+"""Queries several members concurrently, and collects the answers that arrive before a deadline.
 
-Each question has a thread of its own, because neither a look-up of a name nor a connection can always be interrupted.
-A question that is late goes on, and its answer is dropped. One that raises an error is logged, and has no answer.
+Each query runs on its own thread, because name lookups and connection attempts cannot always be interrupted. A late
+query keeps running, and its answer is dropped. A query that raises an error is logged and yields no answer.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Member = TypeVar("Member")
 Answer = TypeVar("Answer")
 
 _STOP_SECONDS: Final = 1.0
-"""A wait for answers notices within this time that it shall stop."""
+"""Polling interval at which a wait for answers checks whether it should stop."""
 
 
 def ask_all(
@@ -30,7 +30,7 @@ def ask_all(
 def start_questions(
     thread_name: str, ask: Callable[[Member], Answer], members: Iterable[Member]
 ) -> dict[Member, Future[Answer]]:
-    """Call `ask` for each member, without waiting. Raises `RuntimeError` if the system gives too few threads."""
+    """Start `ask` for each member, without waiting. Raises `RuntimeError` if a thread cannot be started."""
     questions: dict[Member, Future[Answer]] = {}
     for member in members:
         questions[member] = run_on_thread(thread_name, ask, member)
@@ -41,7 +41,7 @@ def start_questions(
 def answers_within(
     questions: Mapping[Member, Future[Answer]], seconds: float, is_stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[tuple[Member, Answer]]:
-    """Yield each member with its answer as soon as that arrives, for at most `seconds`, which may be infinite."""
+    """Yield (member, answer) pairs as the answers arrive, for at most `seconds`, which may be infinite."""
     end = time.monotonic() + seconds
     awaited = {question: member for member, question in questions.items()}
     while awaited and not is_stopped():

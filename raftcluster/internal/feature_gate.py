@@ -1,10 +1,10 @@
-"""Additions to what is replicated, each with its feature, and the gate that hides them until that is enabled.
+"""Feature flags for additions to replicated behavior, and the gate that hides an addition until it is enabled.
 
-Any member can put any command into the log, and results are replicated state, down to the text of a rejection. So
-before a feature is enabled, a state machine answers exactly as a version without it does. `membership.features` says
-how features are enabled, and CONTRIBUTING.md how to add one.
+Any member can put any command into the log, and results are replicated state, down to the text of a rejection. Until a
+feature is enabled, a state machine therefore responds exactly like a version without it. See `membership.features` for
+how features are enabled, and CONTRIBUTING.md for how to add one.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ class FeatureTable:
         """Declare the features.
 
         Args:
-            additions: The additions of each feature. One is written as its category, a space and its name, such as
-                `jobs command pause` for the command `pause` of the state machine `jobs`.
-            by_default: Those of the library's own features that are enabled without a request, as soon as all members
-                support them. The features of other programs always are.
+            additions: The additions of each feature. An addition is written as its category, a space and its name, such
+                as `jobs command pause` for the command `pause` of the state machine `jobs`.
+            by_default: The library's own features that are enabled automatically as soon as all members support them.
+                An application's features are always enabled automatically.
         """
         self.additions = additions
         self.by_default = by_default
         self.feature_of = {addition: feature for feature, its in additions.items() for addition in its}
 
     def needed_for(self, category: str, names: Iterable[Value]) -> list[str]:
-        """Return the features that must be enabled before these names of a category are used in a command."""
+        """Return the features that must be enabled before a command may use the given names from `category`."""
         additions = (f"{category} {name}" for name in names if type(name) is str)
         return sorted({self.feature_of[each] for each in additions if each in self.feature_of})
 
@@ -45,7 +45,7 @@ CORE_FEATURES: Final = FeatureTable(
     {
         "raftcluster.batches": ["engine rule batch"],
         "raftcluster.id-per-command": ["engine rule id-per-command"],
-        "raftcluster.migrations": [],  # Each migration is a feature of its own: see `migration`.
+        "raftcluster.migrations": [],  # Each migration is a separate feature: see `migration`.
         "raftcluster.observers": [
             "cluster command amend-without",
             "cluster command demoted",
@@ -64,7 +64,7 @@ CORE_FEATURES: Final = FeatureTable(
     },
     by_default=["raftcluster.id-per-command"],
 )
-"""The features of the engine, and of the state machine that has the members."""
+"""The features of the engine and of the membership state machine."""
 
 
 @lru_cache(4)
@@ -73,24 +73,24 @@ def _features_in(row: bytes) -> Value:
 
 
 def enabled_features(cluster: ReadTables) -> Sequence[str]:
-    """Return the features that are enabled in these tables of the state machine `cluster`."""
+    """Return the enabled features, given the tables of the `cluster` state machine."""
     row = cluster.get("facts", b"enabled")
     return () if row is None else _features_in(row)
 
 
 class FeatureGate:
-    """Tells a state machine which additions it may use at the present place in the log.
+    """Tells a state machine which additions it may use at the current position in the log.
 
-    It is used on the thread that applies the log.
+    Used on the thread that applies the log.
     """
 
     def __init__(self, cluster: ReadTables | None, features: FeatureTable) -> None:
-        """Look up `features` in the tables of the state machine `cluster`. Without these tables nothing is hidden."""
+        """Look up `features` in the tables of the `cluster` state machine. If `cluster` is None, nothing is hidden."""
         self._cluster = cluster
         self._feature_of = features.feature_of
 
     def is_enabled(self, feature: str) -> bool:
-        """Return True if all members support the feature. This reads a row, so ask once for many commands."""
+        """Return True if the cluster has enabled the feature. This reads a row, so check once for many commands."""
         return self._cluster is None or feature in enabled_features(self._cluster)
 
     def is_hidden(self, category: str, name: Value) -> bool:
@@ -99,7 +99,7 @@ class FeatureGate:
         return feature is not None and not self.is_enabled(feature)
 
     def visible(self, category: str, names: Iterable[str]) -> list[str]:
-        """Return `names` without the hidden ones. These are the names to accept, and to list in a rejection."""
+        """Return `names` without the hidden ones: the names to accept, and to list in a rejection."""
         return [name for name in names if not self.is_hidden(category, name)]
 
     def command(self, machine: str, command: Value) -> Value:
@@ -109,17 +109,17 @@ class FeatureGate:
 
 
 OPEN: Final = FeatureGate(None, NO_FEATURES)
-"""This gate hides nothing. It serves to validate commands outside `apply`."""
+"""A gate that hides nothing, for validating commands outside `apply`."""
 
 
 class GatedMachine:
-    """The base of a state machine that the node runs as it runs its own.
+    """Base class for state machines that the node treats like its built-in ones.
 
-    Such a machine may have `apply_many`, its calls are not timed, and other processes reach it only through the calls
-    of its extension. An instance serves one node.
+    Such a machine may define `apply_many`, its calls are not timed, and other processes can only reach it through its
+    extension's calls. Each instance serves one node.
     """
 
     features: FeatureTable = NO_FEATURES
     """The features that this version of the machine supports."""
     gate: FeatureGate = OPEN
-    """The node sets the gate for `features` before it applies the first entry."""
+    """The gate for `features`. The node sets it before applying the first entry."""

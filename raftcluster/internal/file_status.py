@@ -1,7 +1,7 @@
-"""Tells whether a file is there, and raises `OSError` if the system cannot say.
+"""File existence checks that raise `OSError` if the answer cannot be determined.
 
-From Python 3.14 on, the methods of `Path` with these names return False for every error. A node would then take a log
-or a key for missing when its disk fails, or when its user may not look into the folder.
+Since Python 3.14, the `Path` methods of the same names return False on any error. A node would then mistake a log or a
+key for missing when its disk fails, or when its user has no access to the folder.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 _NO_FILE: Final = (errno.ENOENT, errno.ENOTDIR, errno.EBADF, errno.ELOOP)
-"""These errors show that a path leads to no file."""
+"""The errno values that mean that there is no file at a path."""
 
 
 def exists(path: Path) -> bool:
@@ -28,7 +28,7 @@ def is_dir(path: Path) -> bool:
 
 
 def is_file(path: Path, *, follow_symlinks: bool = True) -> bool:
-    """Return True if the path leads to a regular file. A link that is not followed is none."""
+    """Return True if the path leads to a regular file. A symbolic link that is not followed does not count."""
     return _has_mode(path, stat.S_ISREG, follow_symlinks=follow_symlinks)
 
 
@@ -43,9 +43,9 @@ def is_symlink(path: Path) -> bool:
 
 
 def tree_without_links(top: Path) -> list[Path]:
-    """Return `top` and all that can be listed below it, except symbolic links.
+    """Return `top` and everything that can be listed under it, except symbolic links.
 
-    `Path.rglob` of Python 3.11 stops at a link whose target cannot be reached.
+    In Python 3.11, `Path.rglob` stops at a link whose target is unreachable.
     """
     if is_symlink(top):
         return []
@@ -56,7 +56,7 @@ def tree_without_links(top: Path) -> list[Path]:
 def _has_mode(path: Path, is_wanted: Callable[[int], bool], *, follow_symlinks: bool = True) -> bool:
     try:
         return is_wanted(path.stat(follow_symlinks=follow_symlinks).st_mode)
-    except ValueError:  # No file can have this name, for example because of a zero byte.
+    except ValueError:  # Not a possible file name, for example because it contains a NUL byte.
         return False
     except OSError as error:
         if error.errno in _NO_FILE:

@@ -1,14 +1,15 @@
-"""Releases what a node has open in processes that are forked from it.
+"""Releases a node's open files and sockets in forked child processes.
 
-A forked process shares the open files of its parent. One that outlives the parent would keep the data directory locked,
-ports bound, and clients waiting at connections that no thread serves.
+A forked child shares its parent's open files. A child that outlived the parent would keep the data directory locked,
+ports bound, and clients waiting on connections that no thread serves.
 
-In the child each of these descriptors becomes one of /dev/null. It is not just closed, because objects that the child
-has inherited close their descriptors by number, which could be another file's by then. Nothing that the parent shares
-is changed: there is no `shutdown`, `flock` or `epoll_ctl`. What remains are descriptors that only wake threads of the
-parent; they hold nothing.
+In the child, each of these descriptors is redirected to /dev/null. It is not simply closed, because inherited objects
+close their descriptors by number, and the number could belong to another file by then. Nothing that is shared with the
+parent is changed: there is no `shutdown`, `flock` or `epoll_ctl`. The only descriptors left open are those that wake
+the parent's threads, and they hold no resources.
 
-A server that forks in C, as uWSGI does, skips Python's hooks. What such a child can use calls `notice` first.
+A server that forks in C, as uWSGI does, skips Python's fork hooks. Any code that such a child can use therefore calls
+`notice` first.
 """
 
 from __future__ import annotations
@@ -24,31 +25,31 @@ from weakref import WeakKeyDictionary
 T = TypeVar("T")
 
 _descriptors: Final[dict[int, tuple[int, int]]] = {}
-"""Maps each descriptor to the device and inode of its file.
+"""The device and inode of each registered descriptor's file.
 
-Entries are not removed: a number that was reused has another inode.
+Entries need not be removed: a reused descriptor number has a different inode.
 """
 _paths: Final[set[str]] = set()
-"""Files whose path begins with one of these are released, too."""
+"""Path prefixes of additional open files to release."""
 _listeners: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
 _process = os.getpid()
-"""The descriptors, paths and listeners belong to the process with this id."""
+"""The pid of the process that the descriptors, paths and listeners belong to."""
 _releasing_process = _process
-"""This is a child's id as soon as it has begun to release what it has inherited."""
+"""Set to a child's pid as soon as it starts releasing what it inherited."""
 _locks: Final[dict[int, threading.RLock]] = {}
-"""Each process has its own lock, because one that is inherited may be held by a thread that does not exist."""
+"""One lock per process, because an inherited lock may be held by a thread that does not exist in the child."""
 
 
 def release(descriptor: int) -> None:
-    """Release `descriptor`, a socket or file, in processes that are forked from now on. Any thread may call this."""
+    """Register a socket or file descriptor to be released in forked children. May be called from any thread."""
     _watch()
     _descriptors[descriptor] = _file(descriptor)
 
 
 def release_files(paths: Collection[str]) -> None:
-    """Have a forked process release each open file whose real path begins with one of `paths`.
+    """Make forked children release every open file whose real path starts with one of `paths`.
 
-    This is for libraries such as LMDB, which do not tell their descriptors.
+    This is for libraries such as LMDB, which do not expose their descriptors.
     """
     _watch()
     _paths.update(paths)
@@ -60,19 +61,19 @@ def forget_files(paths: Collection[str]) -> None:
 
 
 def on_fork(owner: T, listener: Callable[[T], None]) -> None:
-    """Call `listener(owner)` in processes that are forked while `owner` exists. Any thread may call this."""
+    """Call `listener(owner)` in children that are forked while `owner` exists. May be called from any thread."""
     _watch()
     _listeners[owner] = listener
 
 
 def notice() -> None:
-    """If this process is a fork that has not released what it has inherited, do that now. Any thread may call this."""
+    """If this process is a forked child that has not yet released what it inherited, do so now. Thread-safe."""
     global _process, _releasing_process
     process = os.getpid()
     if process == _process:
         return
     with _locks.setdefault(process, threading.RLock()):
-        if _releasing_process != process:  # Otherwise another thread has done it, or a listener is calling.
+        if _releasing_process != process:  # Otherwise another thread did it, or this call is from a listener.
             _releasing_process = process
             try:
                 _release()
@@ -81,7 +82,7 @@ def notice() -> None:
 
 
 def _watch() -> None:
-    """Prepare for a new entry, which must not be taken for one of the parent's."""
+    """Prepare for a new registration, which must not be mistaken for one inherited from the parent."""
     _register()
     notice()
 
@@ -106,7 +107,7 @@ def _release() -> None:
 
 def _known() -> Iterator[int]:
     for descriptor, file in _descriptors.items():
-        with suppress(OSError):  # closed since
+        with suppress(OSError):  # It has been closed since.
             if _file(descriptor) == file:
                 yield descriptor
 
@@ -115,7 +116,7 @@ def _below(paths: tuple[str, ...]) -> Iterator[int]:
     if not paths:
         return
     for name in os.listdir("/proc/self/fd"):
-        with suppress(OSError):  # the descriptor of the listing itself
+        with suppress(OSError):  # The descriptor used by `listdir` itself is already closed.
             if os.readlink(f"/proc/self/fd/{name}").startswith(paths):
                 yield int(name)
 

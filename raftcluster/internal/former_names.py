@@ -1,8 +1,8 @@
-"""Former import paths: a module that has moved can still be imported under its once documented name.
+"""Former import paths: a module that has moved can still be imported under its previously documented name.
 
-Under that name `sys.modules` holds a stand-in, which imports the module when it is first used and returns the module's
-own objects, so that `isinstance`, `except` and pickle work with both paths. Code of this library uses the current names
-only.
+`sys.modules` holds a proxy under the old name. The proxy imports the real module on first use and returns that module's
+own objects, so that `isinstance`, `except` and pickle work with both paths. The library itself only uses the current
+names.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ FORMER: Final = {
 }
 """Maps each former name to the current one.
 
-A former package needs a line, above its modules, only if it had names of its own.
+A former package only needs an entry if it defined names of its own. The entry must come before those of its modules.
 """
 _PRESENT_PACKAGES: Final = ("raftcluster.server",)
-"""These packages have lost a module, but are still there. Importing one loads nothing else."""
+"""Packages that lost a module but still exist. Importing one of them loads nothing else."""
 
 
 class _StandIn(ModuleType):
-    """A module under its former name."""
+    """A lazy proxy for a module, registered under its former name."""
 
     def __init__(self, former: str, current: str) -> None:
         super().__init__(former, f"The former name of {current}.")
@@ -53,7 +53,7 @@ class _StandIn(ModuleType):
         if name.startswith("__") and name != "__all__":
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         module = load(self._current)
-        if name == "__all__":  # without it `from ... import *` would read the stand-in's own names
+        if name == "__all__":  # Without it, `from ... import *` would import the proxy's own names.
             return getattr(module, name, None) or [each for each in dir(module) if not each.startswith("_")]
         return getattr(module, name)
 
@@ -64,10 +64,10 @@ class _StandIn(ModuleType):
 def load(module: str) -> ModuleType:
     """Import a module on behalf of a `__getattr__`.
 
-    An `AttributeError` of the import becomes an `ImportError`, since Python would take it for a missing name and drop
-    it.
+    An `AttributeError` during the import is converted to `ImportError`, since Python would mistake it for a missing
+    attribute and swallow it.
     """
-    from importlib import import_module  # not needed by the process that issues certificates, which must start fast
+    from importlib import import_module  # Lazy, so that the process that issues certificates starts fast.
 
     try:
         return import_module(module)
@@ -76,7 +76,7 @@ def load(module: str) -> ModuleType:
 
 
 def register(names: Mapping[str, str] = FORMER) -> None:
-    """Make modules importable under their former names, and the packages of these. Imports none of them."""
+    """Make modules and their packages importable under their former names, without importing the moved modules."""
     for former, current in names.items():
         package, _, name = former.rpartition(".")
         if package in _PRESENT_PACKAGES:

@@ -1,6 +1,6 @@
-"""`Host`, the part of a node that its APIs use, such as those for the configuration and the members.
+"""`Host`, the interface through which APIs such as the configuration and members APIs use a node.
 
-`raftcluster.Node` implements it, and so do tests. An API that is written against it knows nothing of Raft.
+`raftcluster.Node` implements it, and so do tests. An API that is written against it knows nothing about Raft.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from raftcluster.internal.version import VERSION
 from raftcluster.machine import ReadTables
 
 ID_BYTES = 16
-"""A request id has this many bytes."""
+"""Length of a request id."""
 PRODUCT: Final = f"raftcluster/{VERSION}"
-"""The product's name and version, unless the embedding program gives its own. Members compare only the name."""
+"""The product's name and version, unless the application provides its own. Members compare only the name."""
 
 Consistency = Literal["local", "linearizable"] | float
-"""How current the state must be that a read sees.
+"""How up to date the state seen by a read must be.
 
-* `"local"`: It sees what this node has applied, at once and also without a quorum.
-* `"linearizable"`: It sees everything that was acknowledged anywhere before the call.
-* A number: It sees a state that was current at most this many seconds ago.
+* `"local"`: The read sees what this node has applied. It runs immediately, even without a quorum.
+* `"linearizable"`: The read sees everything that was acknowledged anywhere before the call.
+* A number: The read sees a state that was current at most this many seconds ago.
 """
 
 Completion = Callable[[Value | None, RaftclusterError | None], None]
 """A callback for one command. It is called once on the tick thread, so it must not block.
 
-It gets `(result, None)` or `(None, error)`.
+It receives `(result, None)` or `(None, error)`.
 """
 
 Errors = dict[int, RaftclusterError]
@@ -40,7 +40,7 @@ Errors = dict[int, RaftclusterError]
 BatchCompletion = Callable[[list[Value], Errors], None]
 """A callback for a list of commands. It is called once on the tick thread, so it must not block.
 
-It gets the results and the errors. The result of a command that has failed is None.
+It receives the results and the errors. The result of a failed command is None.
 """
 
 T = TypeVar("T")
@@ -54,65 +54,66 @@ class Proposal(NamedTuple):
     callback: Completion
     id: bytes | None
     end: float
-    """The caller waits until this time of `time.monotonic`."""
+    """The caller's deadline, as a `time.monotonic` value."""
 
 
 PlainProposal = tuple[str, Value, Completion, bytes | None, float]
-"""The fields of a `Proposal` in a plain tuple, which costs less to make."""
+"""The fields of a `Proposal` as a plain tuple, which is cheaper to create."""
 
 
 class PinnedCommand(NamedTuple):
-    """Stands in a `Proposal` for a command that only one schema of its machine may run. See `consensus.pins`."""
+    """Wrapper in a `Proposal` for a command that only one schema of its machine may run. See `consensus.pins`."""
 
     command: Value
     schema: int
     substitute: Value
-    """Any other schema runs this command instead."""
+    """The command that any other schema runs instead."""
 
 
 class Outage(NamedTuple):
-    """A period in which a node hears no leader that commits, or is far behind that leader.
+    """A period during which a node hears from no leader that can commit, or is far behind that leader.
 
-    The node keeps the same object until the outage ends, or until a majority is lost or returns.
+    The node keeps the same object until the outage ends, or until a majority is lost or regained.
     """
 
     since: float
-    """The `time.monotonic` at which a leader was last heard, or at which a majority has returned."""
+    """The `time.monotonic` value when a leader was last heard from, or when a majority was regained."""
     can_elect: bool
-    """True if the node is linked with a majority of the voters, and an election would end the outage."""
+    """True if the node has links to a majority of the voters, so that an election would end the outage."""
 
 
 class Host(Protocol):
-    """The commands and reads of a node, for any state machine. Any thread may call the methods.
+    """A node's commands and reads, for any state machine. The methods may be called from any thread.
 
-    A *request id* has 16 bytes and names one command for ever. If it is used again, the command is not applied again,
-    and the caller gets the first result, even if the arguments differ. If the id was first used for another state
-    machine, or for another method of an object, the caller gets `Rejected` with the code `id-reused` instead. A node
-    makes this check against the last 16 MiB of commands that it has applied since its start or had in its log then.
+    A *request id* is a 16-byte idempotency key that identifies one command forever. If it is reused, the command is not
+    applied again, and the caller gets the first result, even if the arguments differ. If the id was first used for
+    another state machine, or for another method of an object, the caller gets `Rejected` with the code `id-reused`
+    instead. A node checks this against the last 16 MiB of the commands that it has applied since startup or had in its
+    log at startup.
 
-    The cluster keeps the results of its last 65,536 commands. If an older command had ended in `OutcomeUnknown`, a
-    retry at the same node ends so again. At another node, or after a restart, the retry is applied again.
+    The cluster keeps the results of its last 65,536 commands. If an older command ended in `OutcomeUnknown`, a retry on
+    the same node ends the same way. On another node, or after a restart, the retry is applied again.
     """
 
     @property
     def id(self) -> str:
-        """The node's id, which never changes and is never given to another node."""
+        """The node's id, which never changes and is never reused for another node."""
 
     @property
     def name(self) -> str:
         """The node's name among the members."""
 
     def propose(self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = 2.0) -> Value:
-        """Have every node apply a command, and wait for its result.
+        """Submit a command for every node to apply, and wait for its result.
 
         Args:
             machine: The name of the state machine.
             command: The command, as a plain value.
-            id: The request id. By default it comes from the surrounding `once`, or else the node makes a new one.
-            deadline: The longest wait in seconds.
+            id: The request id. By default it comes from the enclosing `once` block, or else the node generates one.
+            deadline: The timeout in seconds.
 
         Returns:
-            What the state machine's `apply` has returned.
+            The return value of the state machine's `apply`.
 
         Raises:
             Unavailable: The command was not applied.
@@ -121,7 +122,7 @@ class Host(Protocol):
         """
 
     async def apropose(self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = 2.0) -> Value:
-        """Do the same as `propose`, from asyncio."""
+        """The asyncio version of `propose`."""
 
     def submit(
         self,
@@ -132,10 +133,10 @@ class Host(Protocol):
         id: bytes | None = None,
         deadline: float = 2.0,
     ) -> None:
-        """Send a command without waiting for it. The arguments are those of `propose`, but a node ignores `once` here.
+        """Submit a command without waiting for it. The arguments are as for `propose`, but a node ignores `once` here.
 
         Args:
-            callback: It is called once on the tick thread, with `(result, None)` or `(None, error)`. It must not block.
+            callback: Called once on the tick thread, with `(result, None)` or `(None, error)`. It must not block.
         """
 
     def query(
@@ -148,17 +149,17 @@ class Host(Protocol):
     ) -> T:
         """Run a function on the tables of a state machine, between two log entries, and return its result.
 
-        The call waits for the tick thread. On that thread itself, a local read runs at once. On any other it also
-        waits for a node that has joined to catch up for the first time.
+        The call waits for the tick thread. On the tick thread itself, a local read runs immediately. On any other
+        thread, the call also waits for a newly joined node to catch up for the first time.
 
         Args:
             machine: The name of the state machine.
-            read: It is called with the tables and with the cluster time in milliseconds.
-            consistency: How current the tables must be.
-            deadline: The longest wait in seconds.
+            read: Called with the tables and the cluster time in milliseconds.
+            consistency: How up to date the tables must be.
+            deadline: The timeout in seconds.
 
         Raises:
-            Unavailable: The node cannot give this consistency within the deadline.
+            Unavailable: The node cannot provide this consistency within the deadline.
         """
 
     async def aquery(
@@ -169,14 +170,14 @@ class Host(Protocol):
         consistency: Consistency = "local",
         deadline: float = 2.0,
     ) -> T:
-        """Do the same as `query`, from asyncio."""
+        """The asyncio version of `query`."""
 
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
-        """Have `callback(index)` called after each log entry that has changed the tables of `machine`.
+        """Register `callback(index)` to be called after each log entry that changes the tables of `machine`.
 
-        The callback runs on the tick thread, so it must only signal another thread. If it raises `DataVersion`, the
-        node stops; other exceptions are logged. A callback cannot be removed, so register one for each API object, and
-        not one for each caller.
+        The callback runs on the tick thread, so it must do no more than signal another thread. If it raises
+        `DataVersion`, the node stops; other exceptions are logged. A callback cannot be removed, so register one per
+        API object, not one per caller.
         """
 
 
@@ -191,8 +192,8 @@ def submit_many(
 ) -> None:
     """Submit several commands, with one `callback` for all of them. If this call raises, nothing was submitted.
 
-    `ids` has a request id or None for each command. A host that has a method `submit_many`, as a node does, gets all
-    commands in one call, which costs less. Any other host gets them one by one.
+    `ids` contains a request id or None for each command. A host with a `submit_many` method, such as a node, receives
+    all commands in one call, which is cheaper. Any other host receives them one at a time.
     """
     if (method := getattr(host, "submit_many", None)) is not None:
         method(machine, commands, callback, ids=ids, deadline=deadline)
@@ -225,9 +226,9 @@ def check_ids(ids: Sequence[bytes | None] | None, count: int) -> None:
 
 
 class Gathering:
-    """Collects the results of `count` commands, which arrive in parts, and calls `callback` when it has them all.
+    """Collects the results of `count` commands, which arrive in parts, and calls `callback` once it has them all.
 
-    Any thread may call its methods.
+    Thread-safe.
     """
 
     def __init__(self, count: int, callback: BatchCompletion) -> None:
@@ -238,7 +239,7 @@ class Gathering:
         self._lock = threading.Lock()
 
     def put(self, start: int, values: list[Value], errors: Errors) -> None:
-        """Record the results of the commands from the position `start` on. The keys of `errors` count from there."""
+        """Record the results of the commands starting at position `start`. The keys of `errors` are relative to it."""
         with self._lock:
             self._values[start : start + len(values)] = values
             for at, error in errors.items():
@@ -249,5 +250,5 @@ class Gathering:
         self._callback(self._values, self._errors)
 
     def put_one(self, at: int, value: Value, error: RaftclusterError | None) -> None:
-        """Record the result or the error of the command at the position `at`."""
+        """Record the result or error of the command at position `at`."""
         self.put(at, [value], {} if error is None else {0: error})

@@ -1,10 +1,10 @@
-"""Judges the jobs of a node by their outcomes: one that keeps failing, or whose step hangs, raises an alarm.
+"""Health monitoring of a node's jobs by their outcomes: a job that keeps failing or hangs raises an alarm.
 
-A job is something for which the node is run, such as deciding checks or writing a log. It only says how its attempts
-end and when its steps advance, so the alarm needs no known cause. A job that has nothing to do raises none.
+A job is something that the node is run for, such as deciding checks or writing a log. It only reports how its attempts
+end and when its steps make progress, so the alarm does not depend on knowing the cause. An idle job raises no alarm.
 
-Only a success clears the alarm about failures, and that alarm may keep all traffic away from the node. So a job that
-can fail either retries by itself, or has a *probe*: a trial run without a client, which the alarm monitor repeats after
+Only a success clears a failure alarm, and that alarm may keep all traffic away from the node. A job that can fail must
+therefore either retry on its own or have a *probe*: a trial run without a client, which the alarm monitor repeats after
 a failure.
 """
 
@@ -18,17 +18,17 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 
 FAILURES: Final = 3
-"""A job keeps failing when this many attempts in a row have failed, and the first of them `FAILING_SECONDS` ago."""
+"""Consecutive failures after which a job counts as failing, once the first of them is `FAILING_SECONDS` old."""
 FAILING_SECONDS: Final = 5.0
-"""A job has this long to succeed again, because one short fault can end several attempts at once."""
+"""Grace period for a job to succeed again, because one brief fault can fail several attempts at the same time."""
 HANG_SECONDS: Final = 30.0
-"""A step hangs when it has not advanced for this long."""
+"""Time without progress after which a step counts as hung."""
 PROBE_SECONDS: Final = 1.0
 """Interval between the probes of a failing job."""
 QUIET_SECONDS: Final = 60.0
-"""A probe that has not reproduced a failure counts as a success only after this long without another failure.
+"""Time without another failure after which a probe that never reproduced the failure counts as a success.
 
-Such a probe may be blind to the fault, and must not hide it while real attempts keep failing.
+Such a probe may be blind to the fault, and must not mask it while real attempts keep failing.
 """
 
 
@@ -37,28 +37,28 @@ class JobFailed(Exception):
 
 
 class Jobs:
-    """The jobs of one node, and the clock by which they are judged.
+    """The jobs of one node, and the clock against which they are monitored.
 
-    The alarm monitor moves that clock. So it stands still while the machine is paused, and also during an outage, which
-    has an alarm of its own and lets every job fail. Any thread may use the other methods.
+    The alarm monitor advances that clock, so it stands still while the machine is paused. It also stands still during
+    an outage, which has its own alarm and makes every job fail. The other methods may be called from any thread.
     """
 
     def __init__(self) -> None:
         self.now = 0.0
-        """For this many seconds, the node has been running without an outage."""
+        """Total seconds for which the node has been running without an outage."""
         self._jobs: dict[Job, None] = {}
         self._had_outage = False
 
     def add(self, job: Job) -> None:
-        """Judge this job from now on."""
+        """Start monitoring `job`."""
         self._jobs[job] = None
 
     def remove(self, job: Job) -> None:
-        """Undo `add`, if that is still needed."""
+        """Stop monitoring `job`. Idempotent."""
         self._jobs.pop(job, None)
 
     def advance(self, seconds: float, *, has_outage: bool) -> None:
-        """Note that the node has been running for `seconds` since the last call."""
+        """Record that the node has been running for `seconds` since the last call."""
         if has_outage or self._had_outage:
             for job in self._jobs.copy():
                 job.excuse()
@@ -71,12 +71,12 @@ class Jobs:
         return [job for job in self._jobs.copy() if job.is_probe_due]
 
     def troubles(self) -> list[tuple[str, str]]:
-        """Return the code and the text of an alarm for each job that is not done."""
+        """Return the alarm code and text for each job that is failing or hung."""
         return [(job.code, text) for job in self._jobs.copy() if (text := job.trouble)]
 
 
 class Job:
-    """The recent outcomes of one job. Any thread may use it, and no method waits."""
+    """The recent outcomes of one job. May be used from any thread, and only `run_probe` blocks."""
 
     def __init__(
         self,
@@ -92,12 +92,12 @@ class Job:
 
         Args:
             jobs: The jobs of the node.
-            effect: The alarm's text begins with this, such as "no backup is made".
+            effect: The start of the alarm's text, such as "no backup is made".
             code: The code of the alarm.
-            remedy: What to do, unless the alarm with that code has a remedy already.
-            patience: No alarm comes sooner than after this many seconds, for a job that is slow by nature.
-            probe: Does as much of the job as is possible without a client and without a lasting effect, and raises an
-                exception if that fails. It may wait. A job that fails only on behalf of clients must have one.
+            remedy: What to do, unless the alarm with that code already has a remedy.
+            patience: Minimum number of seconds before an alarm is raised, for a job that is inherently slow.
+            probe: Does as much of the job as possible without a client and without lasting effects, and raises an
+                exception on failure. It may block. Required for a job that only fails on behalf of clients.
         """
         self.effect = effect
         self.code = code
@@ -106,20 +106,20 @@ class Job:
         self._patience = patience
         self._probe = probe
         self._next_probe_at = 0.0
-        self._is_reproduced = False  # A probe has failed since the last success.
+        self._is_reproduced = False  # Whether a probe has failed since the last success.
         self._is_cleared_by_probe = False
         self.failures = 0
-        """This many attempts in a row have failed."""
+        """Number of consecutive failed attempts."""
         self._first_failed_at = 0.0
         self._last_failed_at = 0.0
         self._cause = ""
+        # For each thread that is in a step, the time when that step last made progress.
         self._steps: dict[int, float] = {}
-        """Maps each thread that is within a step to the time at which that step has last advanced."""
         jobs.add(self)
 
     @property
     def trouble(self) -> str:
-        """The text of the alarm. It is empty if all is well."""
+        """The text of the alarm, or "" if the job is healthy."""
         now = self._jobs.now
         hang_seconds = max(HANG_SECONDS, self._patience)
         if now - min(self._steps.copy().values(), default=now) >= hang_seconds:
@@ -133,19 +133,19 @@ class Job:
 
     @property
     def is_probe_due(self) -> bool:
-        """True if the last attempt has failed, and it is time to try again without a client."""
+        """True if the last attempt failed and it is time to run the probe."""
         is_failing = self.failures > 0 and not self._is_cleared_by_probe
         return is_failing and self._probe is not None and self._jobs.now >= self._next_probe_at
 
     def run_probe(self) -> None:
-        """Run the probe, and note its outcome. Unlike the other methods, this may wait."""
+        """Run the probe and record its outcome. Unlike the other methods, this may block."""
         assert self._probe is not None
         self._next_probe_at = self._jobs.now + PROBE_SECONDS
         try:
             with self.step():
                 self._probe()
         except Exception as error:  # noqa: BLE001 - The alarm names it, and the real attempt was logged.
-            if self.failures:  # Otherwise a real attempt has succeeded meanwhile, which proves more.
+            if self.failures:  # Otherwise a real attempt succeeded in the meantime, which is better evidence.
                 self._is_reproduced = True
                 self.note_failure(str(error) if isinstance(error, JobFailed) else error)
             return
@@ -157,7 +157,7 @@ class Job:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Watch this thread for a hang until the block ends. A long step must call `note_progress` now and then."""
+        """Watch this thread for a hang during the block. A long step must call `note_progress` periodically."""
         thread = threading.get_ident()
         self._steps[thread] = self._jobs.now
         try:
@@ -166,18 +166,18 @@ class Job:
             del self._steps[thread]
 
     def note_progress(self) -> None:
-        """Report that this thread's step has advanced. Outside a step, this does nothing."""
+        """Report that this thread's step has made progress. Outside a step, this does nothing."""
         thread = threading.get_ident()
         if thread in self._steps:
             self._steps[thread] = self._jobs.now
 
     def note_success(self) -> None:
-        """Report that an attempt has succeeded."""
+        """Report that an attempt succeeded."""
         self.failures = 0
         self._is_reproduced = False
 
     def note_failure(self, cause: BaseException | str) -> None:
-        """Report that an attempt has failed, through no fault of a client. The caller logs the details."""
+        """Report that an attempt failed through no fault of a client. The caller logs the details."""
         self._cause = cause if isinstance(cause, str) else f"the attempts keep failing with {_describe(cause)}"
         self._last_failed_at = self._jobs.now
         self._is_cleared_by_probe = False
@@ -186,12 +186,12 @@ class Job:
         self.failures += 1
 
     def excuse(self) -> None:
-        """Forget the failures that are no alarm yet, because an outage explains them."""
+        """Forget failures that have not yet raised an alarm, because an outage explains them."""
         if not self._keeps_failing():
             self.note_success()
 
     def close(self) -> None:
-        """End the alarm for good, because the node no longer has this job."""
+        """Clear the alarm permanently, because the node no longer has this job."""
         self._jobs.remove(self)
 
     def _keeps_failing(self) -> bool:
@@ -200,7 +200,7 @@ class Job:
 
 
 def _describe(error: BaseException) -> str:
-    """Name an error without its text, which may quote mail or a secret."""
+    """Name an error without its message, which may quote mail or a secret."""
     if isinstance(error, RaftclusterError):
         return f"the error {error.code}"
     if isinstance(error, OSError) and error.strerror:

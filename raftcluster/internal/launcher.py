@@ -1,4 +1,4 @@
-"""Knows how this host runs its node. Every message that says how to start, stop or restart a node asks this module."""
+"""Detects how this host runs its node, for every message that explains how to start, stop or restart a node."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from raftcluster.internal.steps import HostCommand
 from raftcluster.status import StepAction
 
 DIRECTORY: Final = "/var/lib/raftcluster"
-"""This is the data directory of the service, and of a command without -C."""
+"""The data directory of the service, and the default for a command without -C."""
 LOG: Final = "/var/log/raftcluster.log"
-"""This file has the output of a node that a push has started on a host without systemd."""
+"""Output file of a node that a push started on a host without systemd."""
 UNIT: Final = "raftcluster.service"
 SOME_APP: Final = "MODULE:NAME"
-"""This stands for the value of --app where that is needed, but not known."""
+"""Placeholder for the value of --app where it is needed but unknown."""
 BOOTED_WITH_SYSTEMD: Final = "/run/systemd/system"
-"""This folder exists if systemd runs; see sd_booted(3)."""
+"""A folder that exists if systemd is running; see sd_booted(3)."""
 UNIT_FOLDERS: Final = (
     "/etc/systemd/system",
     BOOTED_WITH_SYSTEMD,
@@ -31,25 +31,25 @@ UNIT_FOLDERS: Final = (
     "/usr/lib/systemd/system",
     "/lib/systemd/system",
 )
-"""systemd takes a unit from the first of these folders that has it."""
+"""systemd's unit search path, in order of precedence."""
 
 
 @dataclass(frozen=True, slots=True)
 class Launcher:
-    """Makes the commands for the node of this host, and for those of other hosts.
+    """Builds the commands that control the node on this host, and the nodes on other hosts.
 
-    The default is a host with the systemd service. If this host has that service, other hosts are taken to have it,
-    too. Otherwise nothing is known of them, and a command says only in words that their node is to be started.
+    The default is a host with the systemd service. If this host has that service, other hosts are assumed to have it
+    too. Otherwise nothing is known about them, and their commands are only instructions in words.
     """
 
     me: str = ""
-    """This is the name of this host's node."""
+    """The name of this host's node."""
     directory: str = DIRECTORY
     has_service: bool = True
     own_start: str = ""
-    """Without the service, this shell line starts this host's node. It is empty for a node inside a program."""
+    """Shell command that starts this host's node if there is no service. Empty for a node inside an application."""
     app: str = ""
-    """Commands that work on the data directory need this value of --app, unless it is empty."""
+    """The value of --app for commands that work on the data directory, or empty if none is needed."""
 
     @classmethod
     def find(cls, directory: str | os.PathLike[str], me: str = "", *, app: str = "") -> Launcher:
@@ -59,7 +59,7 @@ class Launcher:
             return cls(me, path, app=app)
         if script := _supervise_script(path):
             start = f"setsid {script} </dev/null >>{LOG} 2>&1 &"
-        elif app == SOME_APP:  # The node has classes of a program, which may have opened it itself.
+        elif app == SOME_APP:  # The node uses an application's classes, and may be embedded in it.
             start = ""
         else:
             start = shlex.join(["raftcluster", "-C", path, "serve", *_app_option(app)])
@@ -84,7 +84,7 @@ class Launcher:
         return self._control(host, "restart")
 
     def run(self, host: str, *arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
-        """Return the command `raftcluster` with these arguments."""
+        """Return the command that runs `raftcluster` with the given arguments on `host`."""
         usual = shlex.join(["raftcluster", *arguments])
         line = usual
         if self.directory != DIRECTORY:
@@ -95,7 +95,7 @@ class Launcher:
         return HostCommand(host, action, text, line, usual)
 
     def run_offline(self, host: str, *arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:
-        """Return a command that opens the data directory itself, and so needs the program's own classes."""
+        """Return a command that opens the data directory directly, and therefore needs the application's classes."""
         return self.run(host, *arguments, *_app_option(self.app), action=action, text=text)
 
     def while_stopped(self, host: str, *arguments: str) -> list[HostCommand]:
@@ -103,7 +103,7 @@ class Launcher:
         return [self.stop(host), self.run_offline(host, *arguments), self.start(host)]
 
     def how_to(self, action: StepAction) -> str:
-        """Return the words that ask for a "start" or "restart" of this host's node, for the end of a message."""
+        """Return instructions to "start" or "restart" this host's node, for the end of a message."""
         command = self.start(self.me) if action == "start" else self._control(self.me, action)
         return f"{action} it with: {command.line}" if command.line else command.text
 
@@ -115,9 +115,9 @@ class Launcher:
 
 
 def lock_holder(directory: Path) -> int | None:
-    """Return the id of the process that has locked this data directory, or None if none is known.
+    """Return the pid of the process that holds the lock on this data directory, or None if there is no known holder.
 
-    The kernel's list of locks is read, because trying the lock could make a node fail that starts at this moment.
+    This reads the kernel's list of locks, because trying to take the lock could make a node that is just starting fail.
     """
     lock = directory / "LOCK"
     try:
@@ -132,7 +132,7 @@ def lock_holder(directory: Path) -> int | None:
 
 
 def is_installed_for(directory: str | os.PathLike[str]) -> bool:
-    """Return True for the data directory of this host's installation: the usual one, or that of a push."""
+    """Return True if `directory` is the data directory of this host's installation: the default, or a push's."""
     own = DIRECTORY
     with suppress(OSError, ValueError):
         own = (_push_prefix() / "directory").read_text().strip()
@@ -144,7 +144,7 @@ def _app_option(app: str) -> list[str]:
 
 
 def _has_service(directory: str) -> bool:
-    """Return True if systemd runs, and its unit starts the node in this directory."""
+    """Return True if systemd is running and its unit starts the node in this directory."""
     if not os.path.isdir(BOOTED_WITH_SYSTEMD):
         return False
     units = [Path(folder, UNIT) for folder in UNIT_FOLDERS if os.path.exists(Path(folder, UNIT))]
@@ -162,13 +162,13 @@ def _has_service(directory: str) -> bool:
 
 
 def _supervise_script(directory: str) -> str:
-    """Return the script that a push has installed to run the node in this directory, or "" if there is none."""
+    """Return the script that a push installed to run the node in this directory, or "" if there is none."""
     script = _push_prefix() / "supervise"
     return shlex.quote(str(script)) if is_installed_for(directory) and exists(script) else ""
 
 
 def _push_prefix() -> Path:
-    """Return the prefix of this program, if a push has installed it. It then runs in PREFIX/releases/ID/venv."""
+    """Return the installation prefix, assuming that a push installed this program in PREFIX/releases/ID/venv."""
     return Path(sys.prefix).parent.parent.parent
 
 

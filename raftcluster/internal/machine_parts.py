@@ -1,4 +1,4 @@
-"""Has pure parts that state machines share: counters in the table `state`, checks of fields, and errors by code."""
+"""Pure helpers shared by state machines: counters in the `state` table, field validation, and errors by code."""
 
 from __future__ import annotations
 
@@ -14,34 +14,34 @@ from raftcluster.machine import ReadTables, Tables
 
 STATE: Final = "state"
 NUMBER: Final = Struct(">Q")
-"""A number in a key or value. Big endian: rows are in numerical order."""
+"""Encoding of a number in a key or value. It is big-endian, so that rows sort in numerical order."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_./@-]*", re.ASCII)
 
 
 def read_number(tables: ReadTables, name: bytes) -> int:
-    """Return a counter in `state`, or 0 when it was never written."""
+    """Return a counter from the `state` table, or 0 if it was never written."""
     row = tables.get(STATE, name)
     return 0 if row is None else int(NUMBER.unpack(row)[0])
 
 
 def put_number(tables: Tables, name: bytes, number: int) -> None:
-    """Write a counter in `state`."""
+    """Write a counter to the `state` table."""
     tables.put(STATE, name, NUMBER.pack(number))
 
 
 def milliseconds(seconds: float) -> int:
-    """`seconds` as the commands have times; -1, which no check accepts, for NaN and times out of range."""
+    """Convert seconds to the milliseconds used in commands. NaN and out-of-range values give -1, which is invalid."""
     return int(seconds * 1000) if abs(seconds) < limits.TIME_MS else -1
 
 
 def is_name(name: Value, most: int) -> bool:
-    """Return True for at most `most` letters, digits and `_ . / @ -` that begin with a letter or digit."""
+    """Return True if `name` has at most `most` letters, digits and `_ . / @ -`, and starts with a letter or digit."""
     return type(name) is str and len(name) <= most and _NAME.fullmatch(name) is not None
 
 
 def check_text(what: str, text: Value, most: int, *, empty: bool = True) -> None:
-    """Raise `Rejected` unless `text` is valid text of at most `most` bytes."""
+    """Raise `Rejected` unless `text` is a string of at most `most` bytes in UTF-8."""
     try:
         fits = type(text) is str and (empty or bool(text)) and len(text.encode()) <= most
     except UnicodeEncodeError:
@@ -69,28 +69,28 @@ def check_marker(value: bytes) -> None:
 
 
 def by_code(error: RaftclusterError, kinds: Mapping[str, type[Rejected]]) -> RaftclusterError:
-    """Return the error as an instance of the class that `kinds` has for its code.
+    """Return the error as an instance of the class that `kinds` maps its code to, if any.
 
-    This is needed because a rejection by `apply` returns from the log as a plain `Rejected`.
+    This is needed because a rejection raised by `apply` comes back from the log as a plain `Rejected`.
     """
     kind = kinds.get(error.code)
     return error if kind is None else kind(error.message, subject=error.subject, remedy=error.remedy)
 
 
 TEXT_BYTES = (100, 1_200, 400, 800)
-"""A stored rejection's code, message, subject and remedy are cut to these lengths."""
+"""Maximum lengths of a stored rejection's code, message, subject and remedy."""
 
 
 def stored_texts(error: Rejected) -> list[str]:
     """Return the code, message, subject and remedy of a rejection as the cluster stores them.
 
-    They may quote a whole command, so they are cut to `TEXT_BYTES` and made encodable.
+    They may quote a whole command, so they are truncated to `TEXT_BYTES` and made encodable.
     """
     texts = (error.code, error.message, error.subject, error.remedy)
     return [_cut(text, most) for text, most in zip(texts, TEXT_BYTES, strict=True)]
 
 
 def _cut(text: object, most: int) -> str:
-    """Return the beginning of `text` that has at most `most` bytes in UTF-8, and no broken character."""
+    """Truncate `text` to at most `most` bytes of UTF-8, without splitting a character."""
     encoded = str(text)[:most].encode("utf-8", "backslashreplace")
     return encoded[:most].decode("utf-8", "ignore")

@@ -1,4 +1,4 @@
-"""The panels of the dashboard for Grafana, as the core and the mail features describe them."""
+"""Types with which the core and the mail features describe their panels on the Grafana dashboard."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import NamedTuple
 
 
 class Figure(NamedTuple):
-    """A panel that shows the present value of a query."""
+    """A panel that shows the current value of a query."""
 
     title: str
     query: str
     colours: Mapping[int, str]
-    """Each colour applies from its value on."""
+    """Colors by threshold. Each color applies from its value upward."""
     words: Sequence[str] = ()
-    """These are shown in place of the values 0, 1 and so on."""
+    """Labels shown instead of the values 0, 1 and so on."""
     show: str = "value"
-    """With `name`, the panel shows the node's name in place of the value."""
+    """What to display. With `name`, the panel shows the node's name instead of the value."""
 
 
 class Plot(NamedTuple):
@@ -29,10 +29,10 @@ class Plot(NamedTuple):
 
 
 def now(metric: str) -> str:
-    """Return the query for a metric in the cluster that is chosen on the dashboard."""
+    """Return the query for a metric in the cluster selected on the dashboard."""
     return f'raftcluster_{metric}{{cluster="$cluster"}}'
 
 
 def rate(metric: str) -> str:
-    """Return the query for the growth of a counter per second."""
+    """Return the query for the per-second rate of a counter."""
     return f"rate({now(metric)}[$__rate_interval])"

@@ -1,4 +1,4 @@
-"""Lets long work report its progress often, while its user sees a line only now and then."""
+"""Throttles progress messages, so that long-running work can report often while the user only sees a few lines."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PROGRESS_SECONDS: Final = 5.0
 
 
 def occasionally(show: Callable[[str], None]) -> Callable[[str], None]:
-    """Return a function that passes a text on to `show` every `PROGRESS_SECONDS`. So short work shows nothing."""
+    """Wrap `show` so that it is called at most every `PROGRESS_SECONDS`. Work that ends sooner shows nothing."""
     shown_at = time.monotonic()
 
     def report(text: str) -> None:

@@ -1,4 +1,4 @@
-"""Shows PyInstaller the library's hook, through an entry point of the package."""
+"""Entry point through which PyInstaller finds the library's hook."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ import os
 
 
 def hook_folders() -> list[str]:
-    """Return the folders in which PyInstaller is to look for hooks."""
-    # The folder is no package, so a program that imports all of our modules does not need PyInstaller.
+    """Return the folders in which PyInstaller should look for hooks."""
+    # The folder is not a package, so an application that imports all of our modules does not need PyInstaller.
     return [os.path.join(os.path.dirname(__file__), "pyinstaller_hooks")]

@@ -1,4 +1,4 @@
-"""Logs a trouble that may come again with every request or attempt, such as a full disk, without flooding the log."""
+"""Rate-limited logging for problems that may recur with every request or attempt, such as a full disk."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_SECONDS: Final = 60.0
-"""After a line about a trouble, the next one is logged this much later at the earliest."""
+"""Minimum interval between log lines about the same kind of problem."""
 
 
 class QuietLog:
-    """Logs each kind of trouble at most once in `QUIET_SECONDS`, and counts the rest. Any thread may use it."""
+    """Logs each kind of problem at most once per `QUIET_SECONDS`, and counts the suppressed lines. Thread-safe."""
 
     def __init__(self, log: logging.Logger, clock: Callable[[], float] = time.monotonic) -> None:
         self._log = log
         self._clock = clock
-        self._lock = threading.RLock()  # A signal's handler may log, too.
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may log too.
         self._logged_at: dict[str, float] = {}
         self._left_out: Counter[str] = Counter()
 
     def warning(self, text: str, kind: str = "") -> None:
-        """Log `text` with the number of lines that were left out before it, unless the last of its kind is too recent.
+        """Log `text` with the count of lines suppressed before it, unless the same `kind` was logged too recently.
 
-        Each `kind` is remembered for good, so it must be one of a fixed set.
+        Each `kind` is remembered forever, so it must come from a fixed set.
         """
         with self._lock:
             now = self._clock()

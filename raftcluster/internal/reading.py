@@ -1,4 +1,4 @@
-"""A value that is read from the node on demand, and shared by all clients."""
+"""A cached value that is read from the node on demand and shared by all clients."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from raftcluster.internal.threads import run_on_thread
 T = TypeVar("T")
 
 _ERROR_SECONDS: Final = 1.0
-"""An error is kept at most this long, because the next reading may succeed."""
+"""Maximum time that an error is cached, because the next read may succeed."""
 
 
 class Reading(Generic[T]):
-    """Runs `read` on a thread, never twice at once, and keeps its result for `lifetime` seconds.
+    """Runs `read` on a thread, never concurrently with itself, and caches its result for `lifetime` seconds.
 
     Only the tasks of one event loop may use it.
     """
@@ -29,7 +29,7 @@ class Reading(Generic[T]):
         self._expires = 0.0
 
     async def get(self) -> T:
-        """Return the result of `read`, or raise its error. A task that is cancelled does not disturb the others."""
+        """Return the result of `read`, or raise its error. Canceling one task does not affect the others."""
         if self._result is None or (self._result.done() and time.monotonic() >= self._expires):
             self._result = run_on_thread("raftcluster-reading", self._run)
         return await asyncio.wrap_future(self._result)

@@ -1,4 +1,4 @@
-"""Recognises the repetition of a worker's call that changes only this node, and so has no result in the cluster."""
+"""Deduplicates retries of worker calls that only change this node, and therefore have no result in the cluster."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from typing import Final
 from raftcluster.internal.request_ids import upcoming_id
 
 RECENT_REQUESTS: Final = 8_192
-"""This many request ids are remembered. A worker repeats a call as soon as the node answers again."""
+"""Number of request ids remembered. A worker retries a call as soon as the node responds again."""
 WORKER_COUNT_LIMIT: Final = 2**40
-"""A count that a worker reports is less than this, so that sums of them fit into 64 bits."""
+"""Exclusive upper bound on a count that a worker reports, so that sums of counts fit in 64 bits."""
 
 
 class RecentRequests:
-    """The ids of the latest calls. Any thread may use it."""
+    """The request ids of the most recent calls. Thread-safe."""
 
     def __init__(self) -> None:
         self._ids: OrderedDict[bytes, None] = OrderedDict()
         self._lock = threading.Lock()
 
     def admit(self) -> bool:
-        """Remember the call that this thread executes. Return False if it has been admitted before."""
+        """Record the call that this thread is executing. Return False if it is a retry of one already admitted."""
         ident = upcoming_id()
         if ident is None:
             return True

@@ -1,8 +1,9 @@
-"""Request ids, with which a caller repeats a command without having it applied twice.
+"""Request ids, which let a caller retry a command without it being applied twice.
 
-There is one rule: in a `once` block, each call that can change the cluster draws one id, and no other call draws any.
-The code that proposes a command asks `request_id` for it. A method that may propose several commands, or none, has the
-decorator `draws_one_id`. So the later calls of a block get the same ids in each attempt, at a node and at a worker.
+There is one rule: in a `once` block, each call that can change the cluster draws exactly one id, and no other call
+draws any. Code that proposes a command gets its id from `request_id`. A method that may propose several commands, or
+none, is decorated with `draws_one_id`. As a result, the later calls in a block get the same ids in every attempt, on a
+node or on a worker.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _warnings: Final = QuietLog(logging.getLogger("raftcluster.once"))
 
 
 class _Ids:
-    """The ids of one block. A task or a fork inherits this object, but draws nothing from it after the block's end."""
+    """The id sequence of one block. A task or a fork inherits this object, but cannot draw from it after the block."""
 
     def __init__(self, id_at: Callable[[int], bytes], *, is_of_program: bool = False) -> None:
         self.is_open = True
@@ -72,36 +73,36 @@ class _Ids:
 
 _ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
 first_attempt_index: Final[ContextVar[int | None]] = ContextVar("raftcluster.first_attempt_index", default=None)
-"""While a node executes the repetition of a worker's call, this is the index of the log at which the call began."""
+"""While a node executes a retry of a worker's call, the log index at which the first attempt started."""
 
 
 @contextmanager
 def once(ident: str | bytes | UUID) -> Iterator[None]:
-    """Make a `with` block safe to repeat: each command in it is applied once, however often the block runs.
+    """Make a `with` block safe to retry: each command in it is applied once, however often the block runs.
 
         request = os.urandom(16)
         with once(request):                            # After `OutcomeUnknown`, run this again with the same id.
             node.config.set("antispam/threshold", 5)
 
-    Each call in the block that can change the cluster gets a request id, which is derived from `ident` and from the
-    order of these calls. So a repetition must make the same changes in the same order, at any node or worker. It may
-    read whatever it likes. A command that was applied already returns its first result, whatever its arguments are now.
+    Each call in the block that can change the cluster gets a request id, which is derived from `ident` and the order of
+    these calls. A retry must therefore make the same changes in the same order, on any node or worker. It may read
+    whatever it likes. A command that was already applied returns its first result, even if its arguments have changed.
     A command whose id was used for another object or method is not applied, and raises `Rejected` with the code
     `id-reused`.
 
-    Tasks that run at the same time have no fixed order, so each needs a block of its own. A task that outlives the
-    block, and a process that is forked in it, are outside of it.
+    Concurrent tasks have no fixed order, so each needs its own block. The block does not cover a task that outlives it,
+    or a process that is forked inside it.
 
-    The cluster keeps the results of its last 65,536 commands, up to 64 MiB in all. A command that is repeated later
-    than that can be applied again, unless the same `Node` or `Worker` has seen it end in `OutcomeUnknown`.
+    The cluster keeps the results of its last 65,536 commands, up to 64 MiB in total. A command that is retried later
+    than that can be applied again, unless the same `Node` or `Worker` saw it end in `OutcomeUnknown`.
 
     Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
 
     Args:
-        ident: A string, a UUID or 16 bytes that name this piece of work forever. Never use them for other work.
+        ident: A string, a UUID or 16 bytes that identify this piece of work forever. Never reuse it for other work.
 
     Raises:
-        Rejected: `ident` is empty, or is none of these.
+        Rejected: `ident` is empty, or is not a string, a UUID or 16 bytes.
     """
     if ident == "":
         raise Rejected("an empty text names no piece of work", subject="request id", remedy="give each its own text")
@@ -114,12 +115,15 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
 
 
 def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
-    """Derive the ids of a block from the one id of the call `name`. The first command gets that id itself."""
+    """Derive a block's ids from `ident`, the single id of the call `name`. The first command gets `ident` itself."""
     return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
 
 
 def run_repetition(first_index: int | None, work: Callable[[], T]) -> T:
-    """Return the result of `work`, whose commands may have been applied after `first_index`, unless that is None."""
+    """Run `work`, which may be the retry of a worker's call, and return its result.
+
+    Unless `first_index` is None, an earlier attempt may have applied the commands of `work` after that log index.
+    """
     if first_index is None:
         return work()
     context = copy_context()
@@ -128,7 +132,7 @@ def run_repetition(first_index: int | None, work: Callable[[], T]) -> T:
 
 
 def _derive(first: bytes, name: str, number: int) -> bytes:
-    """Return the id with this number. `name` keeps those within a call apart from those of the block around it."""
+    """Return the `number`-th id. `name` keeps the ids within a call distinct from those of the enclosing block."""
     if number == 1:
         return first
     return blake2b(first + name.encode(), digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
@@ -148,7 +152,7 @@ def _drawing_from(ids: _Ids | None) -> Iterator[None]:
 
 
 def draws_one_id(method: F) -> F:
-    """Have a method use up exactly one id of a `once` block, however many commands it proposes."""
+    """Decorate a method so that it uses exactly one id of a `once` block, however many commands it proposes."""
     name = method.__name__
 
     def with_ids(arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
@@ -159,7 +163,7 @@ def draws_one_id(method: F) -> F:
     def blocking(*arguments: Any, **named: Any) -> Any:
         if _ids.get() is None:
             return method(*arguments, **named)
-        return copy_context().run(with_ids, arguments, named)  # No interrupt can leave the inner ids in force.
+        return copy_context().run(with_ids, arguments, named)  # So that no interrupt can leave the inner ids active.
 
     @wraps(method)
     async def awaited(*arguments: Any, **named: Any) -> Any:
@@ -167,22 +171,22 @@ def draws_one_id(method: F) -> F:
             return await method(*arguments, **named)
 
     marked: Any = awaited if inspect.iscoroutinefunction(method) else blocking
-    marked.__kwdefaults__ = method.__kwdefaults__  # Twins and clients read the default deadline there.
+    marked.__kwdefaults__ = method.__kwdefaults__  # Async twins and clients read the default deadline from it.
     vars(marked)["_draws_id"] = True
     return cast(F, marked)
 
 
 def is_drawing(method: object) -> bool:
-    """Return True for a method that has the decorator `draws_one_id`."""
+    """Return True if the method is decorated with `draws_one_id`."""
     return hasattr(method, "_draws_id")
 
 
 @contextmanager
 def exempt_from_once() -> Iterator[None]:
-    """Give the commands of this block new ids, also inside `once`.
+    """Give the commands in this block fresh ids, even inside `once`.
 
-    It is for a call that grants something, such as a lease: the stored answer of an earlier attempt would be taken for
-    a new grant. The block uses up exactly one id of the surrounding `once`, however many commands it proposes.
+    Use this for a call that grants something, such as a lease, where the stored result of an earlier attempt would be
+    mistaken for a new grant. The block uses exactly one id of the enclosing `once`, however many commands it proposes.
     """
     request_id(None)
     with outside_once():
@@ -190,18 +194,18 @@ def exempt_from_once() -> Iterator[None]:
 
 
 def outside_once() -> AbstractContextManager[None]:
-    """Give the commands of this block new ids, and use up no id of the surrounding `once`.
+    """Give the commands in this block fresh ids, without using any id of the enclosing `once`.
 
-    It is for a preparation that does no harm twice, and that a retry leaves out when it is done, such as an upload. If
-    it drew ids, the later commands would get other ones in the retry.
+    Use this for idempotent preparation that a retry skips if it is already done, such as an upload. If it drew ids, the
+    later commands would get different ones in the retry.
     """
     return _drawing_from(None)
 
 
 class RepeatedIds:
-    """Gives the commands of each `attempt` the same request ids, so that one with an unknown outcome counts once.
+    """Gives the commands of each `attempt` the same request ids, so that one with an unknown outcome is applied once.
 
-    Inside `once` they are its next ids, as they would be without a repetition.
+    Inside `once`, these are the block's next ids, just as they would be without retries.
     """
 
     def __init__(self) -> None:
@@ -209,7 +213,7 @@ class RepeatedIds:
         self._drawn: dict[int, bytes] = {}
 
     def attempt(self) -> AbstractContextManager[None]:
-        """Run one attempt in the block."""
+        """Return a context manager for one attempt."""
         return _drawing_from(_Ids(self._id))
 
     def _id(self, number: int) -> bytes:
@@ -220,7 +224,7 @@ class RepeatedIds:
 
 
 def current_caller() -> object:
-    """Return the task that is running, or else the thread."""
+    """Return the current asyncio task, or the current thread if there is none."""
     try:
         task = asyncio.current_task()
     except RuntimeError:  # No event loop runs on this thread.
@@ -229,12 +233,12 @@ def current_caller() -> object:
 
 
 def from_uuid(given: bytes | UUID | None) -> bytes | None:
-    """Return the bytes of a request id that a caller has given as a UUID, and any other one as it is."""
+    """Convert a request id given as a UUID to bytes. Return any other value unchanged."""
     return given.bytes if isinstance(given, UUID) else given
 
 
 def check_request_id(given: object) -> None:
-    """Raise `Rejected` unless `given` is a request id. The remedy says how to make one of what was given."""
+    """Raise `Rejected` unless `given` is a request id. The remedy explains how to create a valid one."""
     if type(given) is bytes and len(given) == ID_BYTES:
         return
     if isinstance(given, str):
@@ -246,7 +250,7 @@ def check_request_id(given: object) -> None:
 
 
 def upcoming_id() -> bytes | None:
-    """Return the id that the next command will draw, without using it up. Outside `once` it is None."""
+    """Return the id that the next command will draw, without consuming it, or None outside `once`."""
     ids = _ids.get()
     return None if ids is None else ids.upcoming()
 
@@ -254,8 +258,7 @@ def upcoming_id() -> bytes | None:
 def request_id(chosen: bytes | None) -> bytes | None:
     """Return the request id for the next command.
 
-    That is `chosen` if the caller has chosen one, and otherwise the next id of the surrounding `once`. Outside `once`
-    it is None.
+    This is `chosen` if the caller chose one, otherwise the next id of the enclosing `once`, or None outside `once`.
     """
     ids = _ids.get()
     return chosen if chosen is not None or ids is None else ids.draw()

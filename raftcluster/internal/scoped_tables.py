@@ -1,6 +1,6 @@
-"""Tables that an embedder's query can use only while it runs.
+"""A table wrapper that an application's query can only use while it runs.
 
-A later read would race with the writes of the tick thread.
+A later read would race with the tick thread's writes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class _ScopedTables:
     def __init__(self, tables: ReadTables) -> None:
         self._tables = tables
         self.thread: int | None = threading.get_ident()
-        """The thread that runs the query; None after its end."""
+        """The thread that runs the query, or None once the query has ended."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return self._checked().get(table, key)
@@ -42,7 +42,7 @@ class _ScopedTables:
 
 
 def run_scoped(read: Callable[[ReadTables, int], T], tables: ReadTables, time: int) -> T:
-    """Return the result of `read(tables, time)`. Its tables raise `Rejected` afterwards, and on other threads."""
+    """Call `read(tables, time)`, with tables that raise `Rejected` if used afterward or from another thread."""
     scoped = _ScopedTables(tables)
     try:
         return read(scoped, time)

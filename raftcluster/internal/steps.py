@@ -1,7 +1,8 @@
-"""Defines a step, which is the advice of `raftcluster status` as data. This module does no input or output.
+"""The advice of `raftcluster status` as structured data, called a *step*. This module does no I/O.
 
-A step has a cause and alternatives. Each alternative has conditions, commands with their hosts, and what it loses.
-All of these have a code for programs beside the words for people, so that no program has to read the words.
+A step has a cause and alternatives. Each alternative has conditions, commands with their hosts, and the data that it
+loses. Each of these has a machine-readable code next to its human-readable text, so that no program has to parse the
+text.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final, NamedTuple
 from raftcluster.status import AlternativeRow, CommandRow, ConditionCode, ConditionRow, LossRow, NextStep, StepAction
 
 NAMES_SHOWN: Final = 5
-"""A text about many hosts names this many of them."""
+"""Maximum number of hosts listed by name in a message."""
 
 _CONDITIONS: Final[dict[ConditionCode, str]] = {
     "stopped": "the node of {host} is stopped",
@@ -42,20 +43,20 @@ class Condition(NamedTuple):
 
     code: ConditionCode
     host: str = ""
-    """The condition is about this host, if about any."""
+    """The host that the condition is about, if any."""
     asked: str = ""
-    """This is the host that gives the advice, if the words need it. Other members show them in their alarms, too."""
+    """The host that gives the advice, if the text needs to name it. Other members show the text in their alarms too."""
     members: Sequence[str] = ()
-    """These are the members that `host` knows, if the condition needs them. A stopped host shows them nowhere else."""
+    """The members that `host` knows, if the condition needs them. A stopped host shows them nowhere else."""
     summary: str = ""
-    """If this is given, it stands in the text in place of the names of the `members`."""
+    """If given, replaces the names of the `members` in the text."""
 
     def __str__(self) -> str:
         members = self.summary or " or ".join(self.members)
         return _CONDITIONS[self.code].format(host=self.host, asked=self.asked, members=members)
 
     def to_value(self) -> ConditionRow:
-        """Return the condition as the status has it."""
+        """Return the condition as it appears in the status."""
         row = ConditionRow(code=self.code, host=self.host, text=str(self))
         if self.members:
             row["members"] = list(self.members)
@@ -68,24 +69,24 @@ class HostCommand(NamedTuple):
     host: str
     action: StepAction
     text: str
-    """This says in words what to do. Beside a `line`, it is a remark, or empty."""
+    """What to do, in words. If there is a `line`, this is a remark on it, or empty."""
     line: str = ""
-    """This is the shell line that does it on that host. It is empty if none is known."""
+    """The shell command that does it on that host, or empty if none is known."""
     usual_line: str = ""
-    """This is the line on a host with the systemd service and the usual data directory."""
+    """The shell command for a host with the systemd service and the default data directory."""
 
 
 class Loss(NamedTuple):
-    """Data that an alternative gives up for good."""
+    """Data that an alternative loses permanently."""
 
     hosts: Sequence[str]
-    """What is lost lies only on these hosts."""
+    """The only hosts that have the data that would be lost."""
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Alternative:
-    """Commands that are right if all `conditions` hold."""
+    """The commands to run if all `conditions` hold."""
 
     commands: Sequence[HostCommand]
     conditions: Sequence[Condition] = ()
@@ -97,7 +98,7 @@ class Alternative:
         return any(each.code == "later-host" for each in self.conditions)
 
     def to_value(self) -> AlternativeRow:
-        """Return the alternative as the status has it."""
+        """Return the alternative as it appears in the status."""
         return AlternativeRow(
             conditions=[each.to_value() for each in self.conditions],
             commands=[
@@ -113,17 +114,17 @@ class Step:
     """What the operator should do next."""
 
     code: str
-    """This names the kind of cause."""
+    """The kind of cause, as a machine-readable code."""
     cause: str
-    """This is one sentence that says what is wrong."""
+    """One sentence that describes what is wrong."""
     host: str
-    """The first of the `alternatives` needs this host."""
+    """The host that the first of the `alternatives` needs."""
     alternatives: Sequence[Alternative]
-    """The likeliest one comes first."""
+    """The possible courses of action, most likely first."""
     if_gone: Step | None = None
-    """This is the step to take instead if `host` or its data is lost for good."""
+    """The step to take instead if `host` or its data is permanently lost."""
     stand_in: Alternative | None = None
-    """This says that another host takes the place of a lost `host`, so that no advice is repeated for each host."""
+    """The alternative in which another host replaces a lost `host`. It avoids repeating the advice for each host."""
 
     def all_alternatives(self) -> list[Alternative]:
         """Return the alternatives of this step and of its last resort. Those that lose nothing come first."""
@@ -138,10 +139,10 @@ class Step:
         return sorted(alternatives, key=lambda each: each.loss is not None)
 
     def to_value(self) -> NextStep:
-        """Return the step as the status has it."""
+        """Return the step as it appears in the status."""
         cause = self.cause
         line = self._usual_line()
-        # A program for release 0.4 shows only the cause and the command, and must not hide the loss.
+        # A program written for release 0.4 shows only the cause and the command, and must not hide the loss.
         if line and (loss := self.alternatives[0].loss):
             cause += f", and going on loses {loss.text}"
         return NextStep(
@@ -154,7 +155,7 @@ class Step:
         )
 
     def to_remedy(self) -> str:
-        """Return the likeliest alternative, the network and the last resort as the remedy of an alarm or an error."""
+        """Format the likeliest alternative, any network advice and the last resort as an alarm's or error's remedy."""
         likeliest = self.alternatives[0]
         remedy = describe_commands(likeliest.commands)
         if likeliest.conditions:
@@ -170,7 +171,7 @@ class Step:
         return remedy
 
     def _last_resort(self) -> tuple[list[str], Step | None]:
-        """Follow `if_gone` past the repetitions of this step. Return the hosts on the way, and the step at its end."""
+        """Follow `if_gone` past repetitions of this step. Return the hosts along the way, and the final step."""
         hosts = [self.host]
         step = self.if_gone
         while self.stand_in is not None and step is not None and step.code == self.code:
@@ -179,7 +180,7 @@ class Step:
         return hosts, step
 
     def _usual_line(self) -> str:
-        """Return the likeliest alternative as one shell line for `host`, as programs have had it since release 0.4."""
+        """Return the likeliest alternative as one shell command for `host`, in the format used since release 0.4."""
         line = ""
         for command in self.alternatives[0].commands:
             if not command.usual_line:
@@ -193,7 +194,7 @@ class Step:
 
 
 def some_names(names: Sequence[str], conjunction: str = "and") -> str:
-    """Return a list such as "mx1, mx2 and mx3". Of many names it has the first few, and the number of the others."""
+    """Format names as a list such as "mx1, mx2 and mx3". A long list shows the first few and a count of the rest."""
     if len(names) > NAMES_SHOWN:
         names = [*names[:NAMES_SHOWN], f"{len(names) - NAMES_SHOWN} more"]
     *first, last = names
@@ -201,7 +202,7 @@ def some_names(names: Sequence[str], conjunction: str = "and") -> str:
 
 
 def describe_commands(commands: Sequence[HostCommand]) -> str:
-    """Return commands as a part of a sentence, such as "on mx1: stop the node, then raftcluster recover"."""
+    """Format commands as part of a sentence, such as "on mx1: stop the node, then raftcluster recover"."""
     parts = []
     host = None
     for command in commands:

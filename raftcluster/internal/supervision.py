@@ -1,7 +1,8 @@
-"""Keeps a defect in a node's threads from going unnoticed: it is logged, and raises the node's alarm `background`.
+"""Supervision of a node's threads: an unexpected exception (a *defect*) is logged and raises the `background` alarm.
 
-Several nodes can share a process, so each has a `Supervision` of its own. A part belongs to the one in whose `adopting`
-block it is constructed, or on whose threads. A part that belongs to no node, as in a worker, only logs its defects.
+Several nodes can share a process, so each has its own `Supervision`. A part belongs to the supervision in whose
+`adopting` block, or on whose threads, it was constructed. A part that belongs to no node, as in a worker, only logs its
+defects.
 """
 
 from __future__ import annotations
@@ -21,13 +22,16 @@ from typing import Final
 from raftcluster.internal.jobs import Jobs
 
 FIRST_RETRY_SECONDS: Final = 1.0
-"""A part pauses this long after a defect. The pause doubles while the defect comes back."""
+"""Initial backoff after a defect. It doubles while the defect recurs."""
 LONGEST_RETRY_SECONDS: Final = 30.0
-"""The pause after a defect grows no further than this."""
+"""Maximum backoff after a defect."""
 STEADY_SECONDS: Final = 10.0
-"""A part must work this long before its alarm ends. So a single defect is announced, and a frequent one only once."""
+"""How long a part must work again before its alarm clears.
+
+This ensures that a single defect is announced, and that a recurring one is announced only once.
+"""
 REFUSAL_SECONDS: Final = 60.0
-"""The alarm about refused workers lasts this long after the last refusal."""
+"""How long the alarm about refused workers lasts after the last refusal."""
 
 log = logging.getLogger("raftcluster.background")
 
@@ -35,7 +39,7 @@ _current: Final[ContextVar[Supervision | None]] = ContextVar("raftcluster.superv
 
 
 def join_thread(thread: threading.Thread | None, seconds: float | None = None) -> None:
-    """Wait for the end of a thread, unless it is the caller's, or Python is exiting and has frozen it."""
+    """Wait for a thread to exit, unless it is the current thread, or Python is shutting down and has frozen it."""
     if (
         thread is not None
         and not sys.is_finalizing()
@@ -46,7 +50,7 @@ def join_thread(thread: threading.Thread | None, seconds: float | None = None) -
 
 
 class Supervision:
-    """Knows which parts and which jobs of one node fail. Any thread may use it."""
+    """Tracks which parts and jobs of one node are failing. Thread-safe."""
 
     def __init__(self) -> None:
         self.jobs = Jobs()
@@ -57,7 +61,7 @@ class Supervision:
 
     @staticmethod
     def current() -> Supervision:
-        """Return the supervision that adopts new parts here. Whatever constructs parts later must keep it."""
+        """Return the supervision that currently adopts new parts. Code that constructs parts later must keep it."""
         return _current.get() or Supervision()
 
     @contextmanager
@@ -70,7 +74,7 @@ class Supervision:
             _current.reset(token)
 
     def add_failed(self, part: SupervisedPart) -> None:
-        """Name this part in the alarm for as long as it has a trouble."""
+        """Include this part in the alarm for as long as it reports a problem."""
         with self._lock:
             self._failed.add(part)
 
@@ -80,7 +84,7 @@ class Supervision:
         self._refusal_ends = time.monotonic() + REFUSAL_SECONDS
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the alarms by their codes, or nothing if all parts work."""
+        """Return the alarm texts by alarm code. The result is empty if all parts work."""
         with self._lock:
             texts = {part: text for part in self._failed if (text := part.trouble)}
             self._failed = set(texts)
@@ -93,19 +97,19 @@ class Supervision:
 
 
 class SupervisedPart:
-    """The state of one part that has a thread. That thread reports to it, and any thread may read `trouble`."""
+    """The health of one part that has a thread. That thread reports to it, and any thread may read `trouble`."""
 
     def __init__(self, thread_name: str) -> None:
         self.name = thread_name
         self._supervision = Supervision.current()
         self._trouble = ""
+        # Monotonic time when the alarm clears. Infinite from a defect until the part works again.
         self._trouble_ends = -math.inf
-        """This is a monotonic time. It is infinite from a defect until the part works again."""
         self._pause = 0.0
 
     @property
     def trouble(self) -> str:
-        """What is wrong with the part. It is empty if all is well."""
+        """What is wrong with the part, or "" if it is healthy."""
         return self._trouble if time.monotonic() < self._trouble_ends else ""
 
     def new_thread(self, work: Callable[[], object]) -> threading.Thread:
@@ -119,7 +123,7 @@ class SupervisedPart:
             except BaseException as error:  # noqa: BLE001 - A thread would end without a word at `SystemExit`.
                 self._report(f"the thread {self.name} has ended with {type(error).__name__}", error)
 
-        # From Python 3.14 on a thread may inherit its starter's context, and with it the ids of `once`.
+        # Since Python 3.14, a thread may inherit its creator's context, and with it the ids of `once`.
         return threading.Thread(target=Context().run, args=(run,), name=self.name, daemon=True)
 
     def note_defect(self, error: BaseException) -> float:
@@ -135,7 +139,7 @@ class SupervisedPart:
             log.info("the thread %s no longer fails", self.name)
 
     def _report(self, trouble: str, error: BaseException) -> None:
-        """Raise the alarm, and log the exception. Its text may quote mail or a secret, so the alarm leaves it out."""
+        """Raise the alarm and log the exception. The alarm omits the message, which may quote mail or a secret."""
         is_repeated = trouble == self.trouble
         self._trouble = trouble
         self._trouble_ends = math.inf
@@ -144,17 +148,18 @@ class SupervisedPart:
 
 
 def _block_sigpipe() -> None:
-    """Have this thread's writes to a closed peer raise an error, even if the program lets SIGPIPE end the process."""
-    if threading.get_native_id() != os.getpid():  # A greenlet would change the program's main thread.
+    """Make this thread's writes to a closed peer raise an error, even if SIGPIPE is fatal in the application."""
+    if threading.get_native_id() != os.getpid():  # In a greenlet, this would affect the application's main thread.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])
 
 
 @contextmanager
 def allowing_sigpipe() -> Iterator[None]:
-    """Unblock SIGPIPE around code that may start a process, such as a function of the program.
+    """Unblock SIGPIPE around code that may start a process, such as an application's function.
 
-    A child inherits the blocked signals of the thread that starts it. The writer in its pipeline would then outlive the
-    reader. If the program lets the signal end the process, it stays blocked, because the node would end with it.
+    A child inherits the signal mask of the thread that starts it. With SIGPIPE blocked, the writer in the child's
+    pipeline would outlive the reader. If SIGPIPE is fatal in the application, it stays blocked, because it would kill
+    the node too.
     """
     is_fatal = signal.getsignal(signal.SIGPIPE) == signal.SIG_DFL
     if is_fatal or signal.SIGPIPE not in signal.pthread_sigmask(signal.SIG_BLOCK, []):

@@ -1,10 +1,10 @@
-"""Runs a function on another thread, and gives its result or its error as a `concurrent.futures.Future`.
+"""Runs a function on another thread, and returns its result or error as a `concurrent.futures.Future`.
 
-`run_on_thread` is for one call that may hang, and `ThreadPool` for many calls on a limited number of threads.
+`run_on_thread` is for a single call that may hang, and `ThreadPool` for many calls on a limited number of threads.
 
-Python's own pool cannot do this job. It waits at the program's exit for a call that hangs. And a program may run its
-node on another thread, and let the main thread return: from then on that pool takes no work, and cannot even be
-imported. The default executor of an event loop is such a pool.
+Python's own thread pool is unsuitable. At exit, it waits for a call that hangs. Also, an application may run its node
+on another thread and let the main thread return, after which that pool accepts no work and cannot even be imported. An
+event loop's default executor is such a pool.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ T = TypeVar("T")
 
 
 def run_on_thread(name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
-    """Call `function` on a new daemon thread of this name. The call cannot be cancelled.
+    """Call `function` on a new daemon thread named `name`. The call cannot be canceled.
 
-    Raises `RuntimeError` if the system gives no thread.
+    Raises `RuntimeError` if the thread cannot be started.
     """
 
     def call() -> T:
         try:
             return function(*arguments, **named)
-        except (SystemExit, KeyboardInterrupt) as error:  # These would end the event loop that awaits the future.
+        except (SystemExit, KeyboardInterrupt) as error:  # These would stop the event loop that awaits the future.
             raise RuntimeError(f"the thread {name} has ended with {type(error).__name__}") from error
 
     future: Future[T] = Future()
@@ -43,29 +43,29 @@ def run_on_thread(name: str, function: Callable[P, T], /, *arguments: P.args, **
 
 
 def has_result(future: Future[Any]) -> bool:
-    """Return True if the call has returned, and False if it still runs or has raised an error."""
+    """Return True if the call has returned, and False if it is still running or raised an error."""
     return future.done() and future.exception() is None
 
 
 def log_error(future: Future[Any]) -> None:
-    """Log the error of a finished call. Give this to `add_done_callback` if no caller would raise that error."""
+    """Log the error of a finished call. Pass this to `add_done_callback` if no caller would raise the error."""
     if (error := future.exception()) is not None:
         log.error("a call on another thread has ended with %s", type(error).__name__, exc_info=error)
 
 
 class ThreadPool(Executor):
-    """Runs functions on up to `size` daemon threads, which start when they are needed. One thread may submit them."""
+    """Runs functions on up to `size` daemon threads, which start on demand. Only one thread may submit work."""
 
     def __init__(self, size: int, name: str) -> None:
         self._size = size
         self._name = name
         self._threads: list[threading.Thread] = []
         self._unfinished: set[Future[Any]] = set()
+        # None is a sentinel that stops the thread that receives it.
         self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        """A None ends the thread that takes it."""
 
     def submit(self, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
-        """Have a thread call `function`. Raises `RuntimeError` if the pool has no thread, and the system gives none."""
+        """Schedule a call to `function`. Raises `RuntimeError` if the pool has no thread and cannot start one."""
         if len(self._threads) < min(self._size, len(self._unfinished) + 1):
             self._add_thread()
         future: Future[T] = Future()
@@ -74,7 +74,7 @@ class ThreadPool(Executor):
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """End the threads once they have done the submitted work."""
+        """Stop the threads once they have finished the submitted work."""
         if cancel_futures:
             for future in self._unfinished.copy():
                 future.cancel()
@@ -103,7 +103,7 @@ class ThreadPool(Executor):
 
 
 def _start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
-    # From Python 3.14 on a thread may inherit its starter's context, and with it the ids of `once`.
+    # Since Python 3.14, a thread may inherit its creator's context, and with it the ids of `once`.
     thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=True)
     thread.start()
     return thread

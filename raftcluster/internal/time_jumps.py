@@ -1,7 +1,8 @@
-"""Large differences between a wall clock and cluster time, which one host's clock cannot settle.
+"""Handling of large differences between a wall clock and cluster time, which one host's clock cannot settle.
 
-Such a clock may be wrong, or the cluster may have been off for so long. Only a second host or the operator can tell.
-So one clock is believed only within a limit, unless the cluster has a single member and nothing precious to lose.
+The clock may be wrong, or the cluster may really have been off for that long. Only a second host or the operator can
+tell. A single clock is therefore trusted only up to a limit, unless the cluster has a single member and no
+irreplaceable data to lose.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from raftcluster.machine import ReadTables, StateMachine, Tables
 
 DAY_MS: Final = 86_400_000
 LARGE_JUMP_MS: Final = DAY_MS // 2
-"""A difference up to this is never doubted. A larger one raises an alarm while it lasts."""
+"""Largest difference that is never doubted. A larger one raises an alarm for as long as it lasts."""
 BELIEVED_MS: Final = 3 * DAY_MS
-"""Where one host's clock is doubted, it moves cluster time by at most this, which is enough for a weekend."""
+"""Maximum amount by which an unconfirmed clock on one host moves cluster time. It is enough for a weekend."""
 
 
 def is_large(difference_ms: float) -> bool:
@@ -28,12 +29,12 @@ def is_large(difference_ms: float) -> bool:
 
 
 def unconfirmed_ms(cluster_time: float, wall: float) -> int:
-    """Return the large jump ahead that cluster time would make if the clock `wall` were confirmed, or else 0."""
+    """Return how far cluster time would jump ahead if the clock `wall` were confirmed, or 0 if that is not large."""
     return int(wall - cluster_time) if wall - cluster_time > LARGE_JUMP_MS else 0
 
 
 def describe_days(difference_ms: float) -> str:
-    """Return the size of a large difference in words."""
+    """Format a large difference as days or hours."""
     days = abs(difference_ms) / DAY_MS
     return f"{days:.0f} days" if days >= 1.5 else f"{24 * days:.0f} hours"
 
@@ -50,15 +51,18 @@ def check_today(today: str, wall: float) -> None:
 
 
 class Perishable(ABC):
-    """An extension with data that expires and cannot be made again, which one wrong clock must not delete."""
+    """An extension with irreplaceable data that expires, which a single wrong clock must not delete."""
 
     @abstractmethod
     def lifetime_ms(self, tables_of: Callable[[str], ReadTables]) -> int | None:
-        """Return the whole lifetime of what expires next, or None if nothing does. The extension may not be open."""
+        """Return the total lifetime of the next item to expire, or None if nothing expires.
+
+        This may be called while the extension is not open.
+        """
 
 
 def believed_ms(members: int, perishables: Iterable[Perishable], tables_of: Callable[[str], ReadTables]) -> float:
-    """Return how far one host's clock may move cluster time ahead. It is infinite if the clock is simply believed."""
+    """Return how far one host's clock may move cluster time ahead, or infinity if the clock is fully trusted."""
     limit = math.inf if members == 1 else BELIEVED_MS
     for perishable in perishables:
         lifetime = perishable.lifetime_ms(tables_of)

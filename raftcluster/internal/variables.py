@@ -1,7 +1,7 @@
-"""Reads environment variables without the comment at their end.
+"""Reads environment variables, stripping any trailing comment.
 
-A shell drops the comment of a line such as `RAFTCLUSTER_WEB=127.0.0.1:9778  # status page`. But systemd's
-EnvironmentFile and Docker's --env-file hand it over as a part of the value.
+A shell drops the comment in a line such as `RAFTCLUSTER_WEB=127.0.0.1:9778  # status page`, but systemd's
+EnvironmentFile and Docker's --env-file pass it on as part of the value.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 _COMMENT: Final = re.compile(r"(?:^|\s)#.*|#\s.*")
-"""After a value in quotes, systemd drops the spaces before the comment, so that only the one within it is left."""
+"""A trailing comment. After a quoted value, systemd drops the spaces before the #, leaving only the one after it."""
 
 
 def read_variable(name: str) -> str:
@@ -20,7 +20,7 @@ def read_variable(name: str) -> str:
 
 
 def without_comment(value: str) -> str:
-    """Return a variable's value without its comment. A # in the name of a file or folder that exists begins none."""
+    """Strip the comment from a variable's value. A # in the name of an existing file or folder is not a comment."""
     comment = _COMMENT.search(value)
     if comment is None:
         return value

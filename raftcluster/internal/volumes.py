@@ -1,6 +1,6 @@
-"""What this host knows about its volumes: which are mounted, and what a file system keeps at the top of one.
+"""Information about this host's volumes: which are mounted, and which entries a file system keeps in its root.
 
-A data directory may be the top of a volume, and then leaves the entries of the file system alone.
+A data directory may be the root of a volume, in which case the file system's own entries are left alone.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from typing import Final
 
 FSTAB: Final = "/etc/fstab"
 SYSTEM_NAMES: Final = ("lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group")
-"""Those of ext4 and XFS, of NFS filers, snapper and ZFS, and of disk quotas."""
+"""Entries that belong to the file system: those of ext4 and XFS, NFS filers, snapper, ZFS, and disk quotas."""
 
 
 def own_names(folder: Path) -> set[str]:
-    """Return the names in a folder that are not the file system's. Raises `OSError`."""
+    """Return the names in a folder, except those that belong to the file system. Raises `OSError`."""
     return {entry.name for entry in folder.iterdir()}.difference(SYSTEM_NAMES)
 
 
 def mount_points() -> list[str]:
-    """Return the mount points, from proc_pid_mountinfo(5). Unlike `os.path.ismount`, that knows bind mounts."""
+    """Return the mount points from proc_pid_mountinfo(5). Unlike `os.path.ismount`, this includes bind mounts."""
     return _paths_in("/proc/self/mountinfo", column=4)
 
 
 def unmounted_volume(path: Path) -> str:
-    """Return the mount point at or above `path` that fstab(5) lists and that is not mounted, or "" if there is none."""
+    """Return the mount point at or above `path` that is listed in fstab(5) but not mounted, or "" if there is none."""
     mounted = mount_points()
     if not mounted:  # Without /proc nothing is known.
         return ""
@@ -41,7 +41,7 @@ def unmounted_volume(path: Path) -> str:
 
 
 def _paths_in(table: str, column: int) -> list[str]:
-    """Return one column of a table of mounts, in which a space is written as an octal number."""
+    """Return one column of a mount table, decoding the octal escapes that it uses for spaces."""
     try:
         lines = Path(table).read_bytes().splitlines()
     except OSError:

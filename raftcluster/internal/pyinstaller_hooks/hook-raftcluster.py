@@ -1,4 +1,4 @@
-"""Names what a frozen program needs, and PyInstaller cannot see in import statements. Only PyInstaller runs this."""
+"""PyInstaller hook: lists what a frozen application needs that import statements do not reveal."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ def _is_needed(module: str) -> bool:
 hiddenimports = collect_submodules("raftcluster", _is_needed) + collect_submodules("pysyncobj")
 
 datas = [
-    # Beside some of its sources, the C extension would look for the others.
+    # If only some of its sources were present, the C extension would look for the others.
     *collect_data_files("raftcluster", excludes=["**/*.pyx", "**/*.pxi", "**/*.h"]),
     *collect_data_files("publicsuffixlist"),
-    # The metadata has the providers of discovery, and the versions of the dependencies.
+    # The metadata contains the discovery providers and the versions of the dependencies.
     *copy_metadata("raftcluster", recursive=True),
 ]

@@ -1,7 +1,7 @@
-"""Limits the calls that one event loop has under way, so that a flood of tasks does not flood the node.
+"""Limits the number of calls that one event loop has in flight, so that a flood of tasks does not overload the node.
 
-The wait for a slot counts against a call's deadline, except while the calls before it get their answers. So any number
-of calls get through a cluster that works, and each fails by its deadline at one that does not.
+Time spent waiting for a slot counts against a call's deadline, except while earlier calls keep getting answers. Any
+number of calls therefore get through a healthy cluster, and each fails by its deadline on an unhealthy one.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from weakref import WeakValueDictionary
 from raftcluster.errors import OutcomeUnknown, Unavailable
 
 CALLS_AT_ONCE: Final = 24
-"""A loop has this many calls of each kind under way. A node of release 0.4 takes only 64 calls of one worker."""
+"""Maximum number of calls of each kind in flight per loop. A 0.4 node accepts only 64 calls from one worker."""
 
 
 class SlotQueue:
-    """The slots for one kind of calls, and the tasks that wait for them. Only their event loop uses it."""
+    """The slots for one kind of call, and the tasks waiting for them. Only used by their event loop."""
 
     def __init__(self) -> None:
         self._free = CALLS_AT_ONCE
+        # Each future resolves to True when it gets a slot, or False when it times out.
         self._waiting: deque[asyncio.Future[bool]] = deque()
-        """Each future gets True with a slot, or False when its time is over."""
+        # Monotonic time when a call last got an answer.
         self._answered = -math.inf
-        """The monotonic time at which a call has last got an answer."""
+        # The error of the last call that was not answered.
         self._trouble: Unavailable | None = None
-        """The error of the last call that was not answered."""
 
     async def acquire(self, deadline: float) -> float:
-        """Wait for a slot, and return the seconds that are left of `deadline`. Raises `Unavailable` if none are."""
+        """Wait for a slot, and return the seconds left of `deadline`. Raises `Unavailable` if it expires first."""
         if self._free:
             self._free -= 1
             return deadline
@@ -70,7 +70,7 @@ class SlotQueue:
             timer.cancel()
 
     def release(self, error: BaseException | None) -> None:
-        """Give back the slot of a call that has ended, with this error or with None."""
+        """Release the slot of a finished call. `error` is the call's error, or None if it succeeded."""
         if isinstance(error, Unavailable):
             self._trouble = copy.copy(error)  # The copy has no traceback, which would keep this object alive.
         elif not isinstance(error, OutcomeUnknown | asyncio.CancelledError):
@@ -94,13 +94,13 @@ class CallSlots:
         self._queues: WeakValueDictionary[object, SlotQueue] = WeakValueDictionary()
 
     def of_kind(self, kind: Hashable) -> SlotQueue:
-        """Return the running loop's slots for this kind of calls."""
+        """Return the running loop's slots for this kind of call."""
         key = (asyncio.get_running_loop(), kind)
         return self._queues.get(key) or self._queues.setdefault(key, SlotQueue())
 
     @asynccontextmanager
     async def take(self, *, is_local: bool, deadline: float) -> AsyncIterator[float]:
-        """Hold a slot during the block, and yield what is left of `deadline`. Local reads have slots of their own."""
+        """Hold a slot during the block, and yield what is left of `deadline`. Local reads have separate slots."""
         slots = self.of_kind(is_local)
         left = await slots.acquire(deadline)
         try:

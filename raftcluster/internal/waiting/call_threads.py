@@ -1,7 +1,8 @@
-"""Runs a blocking call for a task, on a thread of the library.
+"""Runs a blocking call on behalf of an asyncio task, on one of the library's threads.
 
-The event loop's executor is not used, because the program may have filled it with work of its own. Nor is
-`internal.threads`: these calls are the program's, so they run in its context, and its exit waits for them.
+This does not use the event loop's executor, because the application may have filled it with its own work. Nor does it
+use `internal.threads`: these calls belong to the application, so they run in its context, and it waits for them at
+exit.
 """
 
 from __future__ import annotations
@@ -24,25 +25,28 @@ T = TypeVar("T")
 _Work = Callable[[], None]
 
 IDLE_SECONDS: Final = 0.2
-"""A thread waits this long for another call, and then ends."""
+"""How long an idle thread waits for another call before it exits."""
 ABANDONED_SECONDS: Final = 2.0
-"""A task that has not filled an inbox for this long was interrupted, so the thread must not hold up the exit."""
+"""How long a thread waits for the task that claimed its inbox to fill it.
+
+After that, the task must have been interrupted, and the thread no longer delays the process's exit.
+"""
 
 _slots: Final = CallSlots()
 _idle: Final[list[queue.SimpleQueue[_Work]]] = []
-"""The inbox of each thread that waits for a call."""
+"""The inboxes of the idle threads."""
 forks.on_fork(_slots, lambda _: _idle.clear())
 
 
 async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
-    """Return `function(*arguments)`, as `asyncio.to_thread` does."""
+    """Run `function(*arguments)` on a thread and return its result, like `asyncio.to_thread`."""
     return await in_thread_within(function, math.inf, lambda left: function(*arguments))
 
 
 async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[float], T]) -> T:
-    """Wait for a slot among the calls of this `kind`, and run `call` with the seconds that are left of `deadline`.
+    """Wait for a slot among the calls of this `kind`, then run `call` on a thread with the seconds left of `deadline`.
 
-    If the task is cancelled, a call that has begun goes on, and keeps its slot until it ends.
+    If the task is canceled, a call that has started keeps running, and keeps its slot until it finishes.
     """
     loop = asyncio.get_running_loop()
     slots = _slots.of_kind(kind)
@@ -56,7 +60,7 @@ async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[floa
             outcome.set_result((value, error))
 
     def report(value: Any, error: BaseException | None) -> None:
-        with contextlib.suppress(RuntimeError):  # It is raised if the loop is closed.
+        with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
             loop.call_soon_threadsafe(finish, value, error)
 
     def work() -> None:
@@ -67,7 +71,7 @@ async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[floa
 
     try:
         _hand_over(work)
-    except RuntimeError as refusal:  # The process may have no more threads.
+    except RuntimeError as refusal:  # The process cannot start more threads.
         finish(None, Unavailable(str(refusal), subject="thread", remedy="ask again"))
     value, error = await outcome
     if error is not None:
@@ -93,7 +97,7 @@ def _serve(inbox: queue.SimpleQueue[_Work]) -> None:
         try:
             get_within(inbox, IDLE_SECONDS)()
         except queue.Empty:
-            with contextlib.suppress(ValueError):  # A task has just taken this inbox, and is about to fill it.
+            with contextlib.suppress(ValueError):  # A task just claimed this inbox and is about to fill it.
                 _idle.remove(inbox)
                 return
             waited += IDLE_SECONDS

@@ -1,4 +1,4 @@
-"""Awaits a command that must not be abandoned, because it grants or gives back something such as a lease."""
+"""Awaits a command that must not be abandoned, because it acquires or releases something such as a lease."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from raftcluster.internal import limits
 from raftcluster.internal.confinement import refuse_waiting
 
 Submit = Callable[[Callable[[Any, RaftclusterError | None], None]], object]
-"""Sends a command, and has the given callback called once, on any thread, with its result and its error."""
+"""A function that submits a command. Its callback is called once, on any thread, with the result and the error."""
 
 
 async def complete(
     submit: Submit, undo: Callable[[Any], Submit] | None = None, *, deadline: float | None = None
 ) -> Any:
-    """Send a command, and return its result or raise its error.
+    """Submit a command, and return its result or raise its error.
 
-    If the task is cancelled meanwhile, it first waits for the outcome, for a little longer than a call usually may. It
-    starts no other task for that, so this also holds when `asyncio.run` cancels all tasks at its end.
+    If the task is canceled in the meantime, it first waits for the outcome, for slightly longer than the default call
+    deadline. No other task is started for this, so it also works when `asyncio.run` cancels all tasks on exit.
 
     Args:
-        submit: It sends the command.
-        undo: After a cancellation it gets the result, unless that is None, and returns the command that gives it back.
-        deadline: The deadline of the command, if it is not the usual one. The wait ends a second after it.
+        submit: Submits the command.
+        undo: Called after a cancellation with the result, unless that is None. Returns the command that releases it.
+        deadline: The command's deadline, if it is not the default. The wait times out one second later.
     """
     refuse_waiting()
     loop = asyncio.get_running_loop()
@@ -39,7 +39,7 @@ async def complete(
             outcome.set_result((value, error))
 
     def on_outcome(value: Any, error: RaftclusterError | None) -> None:
-        with contextlib.suppress(RuntimeError):  # It is raised if the loop is closed.
+        with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
             loop.call_soon_threadsafe(resolve, value, error)
 
     submit(on_outcome)
@@ -51,7 +51,7 @@ async def complete(
         await _outlast_cancellations(outcome)
         value, error = outcome.result() if outcome.done() else (None, None)
         if undo is not None and value is not None:
-            with contextlib.suppress(RaftclusterError):  # What cannot be given back returns when its time is over.
+            with contextlib.suppress(RaftclusterError):  # Whatever cannot be released will expire.
                 await complete(undo(value), deadline=deadline)
         raise
     if error is not None:

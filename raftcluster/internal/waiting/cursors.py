@@ -1,11 +1,11 @@
-"""Cursors over the numbered items of a state machine: changes of the configuration, notifications.
+"""Cursors over the numbered items of a state machine, such as configuration changes and notifications.
 
-A cursor holds a number, not a queue: it reads the following items page by page, and is woken when there are more. So it
-neither loses nor repeats items, however slow its reader is; one that is too slow for the items that are kept gets
-`FellBehind`.
+A cursor holds a number, not a queue: it reads the following items page by page, and is woken when there are more. It
+therefore neither loses nor repeats items, however slow its reader is. A reader that falls behind the retained items
+gets `FellBehind`.
 
-Each step is written once, as a coroutine. A task awaits it. A thread runs it with functions that block, so that it
-never suspends.
+Each step is written once, as a coroutine. A task awaits it. A thread runs it with blocking functions, so that it never
+suspends.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ R = TypeVar("R")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-PAGE: Final = 100  # items read at once
+PAGE: Final = 100  # Items read at a time.
 RETRY_SECONDS: Final = 0.2
 
 
 class FellBehind(Rejected):
-    """Items that the reader has not seen are no longer kept."""
+    """Items that the reader has not seen yet are no longer retained."""
 
     code = "fell-behind"
 
@@ -56,11 +56,11 @@ class StreamCursor(Generic[T]):
         confirm: Callable[[MachineQuery, int], Awaitable[None]],
         read: Callable[[MachineQuery, int, int], Awaitable[tuple[Sequence[T], int]]],
     ) -> None:
-        """Make a cursor from the functions that read the state machine. They await nothing but their `query`.
+        """Create a cursor from the functions that read the state machine. They must await nothing but their `query`.
 
-        `begin(query)` returns the number after which to start. `confirm(query, number)` raises `Rejected` when the
-        cluster has not reached that number, and `Unavailable` when that is unknown. `read(query, after, limit)` returns
-        items and the number up to which they are complete, or raises `FellBehind`.
+        `begin(query)` returns the number after which to start. `confirm(query, number)` raises `Rejected` if the
+        cluster has not reached that number, and `Unavailable` if that cannot be determined. `read(query, after, limit)`
+        returns items and the number up to which they are complete, or raises `FellBehind`.
         """
         self._host = host
         self._machine = machine
@@ -72,26 +72,26 @@ class StreamCursor(Generic[T]):
         self._buffer: deque[T] = deque()
 
     def begin(self) -> None:
-        """See `Cursor`."""
+        """Find the starting position. See `Cursor.begin`."""
         self._reached = run_blocking(self._begin(self._query_blocking))
 
     async def abegin(self) -> None:
-        """See `AwaitedCursor`."""
+        """The asyncio version of `begin`."""
         self._reached = await self._begin(self._query_in_loop)
 
     def passed(self) -> None:
-        """Nothing is recorded."""
+        """Do nothing: this cursor does not record the reader's progress."""
 
     def take(self) -> T | None:
-        """See `Cursor`."""
+        """Return the next buffered item, or None."""
         return self._buffer.popleft() if self._buffer else None
 
     def fetch(self) -> Idle | None:
-        """See `Cursor`. Raises what `confirm` and `read` raise."""
+        """Load the next page of items. See `Cursor.fetch`. Propagates errors from `confirm` and `read`."""
         return run_blocking(self._fetch(self._query_blocking))
 
     async def afetch(self) -> Idle | None:
-        """See `AwaitedCursor`. Raises what `confirm` and `read` raise."""
+        """The asyncio version of `fetch`."""
         return await self._fetch(self._query_in_loop)
 
     async def _fetch(self, query: MachineQuery) -> Idle | None:
@@ -103,7 +103,7 @@ class StreamCursor(Generic[T]):
             self._confirmed = True
         before = self._reached
         items, reached = await self._read(query, before, PAGE)
-        if self._reached != before:  # Another task that shares the cursor has loaded these items meanwhile.
+        if self._reached != before:  # Another task that shares the cursor has already loaded these items.
             return None
         self._reached = reached
         self._buffer.extend(items)
@@ -117,10 +117,11 @@ class StreamCursor(Generic[T]):
 
 
 class ConsumerCursor(Generic[T]):
-    """A `TwinCursor` with a consumer's place in the stream that `items` reads. The cluster keeps that place.
+    """A `TwinCursor` for a consumer of the stream that `items` reads. The cluster stores the consumer's position.
 
-    Asking for the next item says that the one before is handled. After every `batch` of them, and when there is nothing
-    more to take, the place is committed before anything else is delivered: this bounds what a crash repeats.
+    Asking for the next item acknowledges the previous one. After every `batch` items, and when there are no more to
+    take, the position is committed before anything else is delivered. This bounds how many items are redelivered after
+    a crash.
     """
 
     def __init__(
@@ -131,42 +132,46 @@ class ConsumerCursor(Generic[T]):
         aadvance: Callable[[int], Awaitable[object]],
         batch: int,
     ) -> None:
-        """`position` returns that of an item. `advance(position)` commits the place, and `aadvance` is its twin."""
+        """Wrap the cursor `items`.
+
+        `position(item)` returns an item's position. `advance(position)` commits the consumer's position, and `aadvance`
+        is its asyncio version.
+        """
         self._items = items
         self._position = position
         self._advance = advance
         self._aadvance = aadvance
         self._batch = batch
         self._delivered: int | None = None
+        # Position of the last item that was handled.
         self._handled = 0
-        """This is the position of the last item that was handled."""
+        # Number of items handled since the last commit.
         self._uncommitted = 0
-        """This many items were handled since the last commit."""
 
     def begin(self) -> None:
-        """See `Cursor`."""
+        """Find the starting position. See `Cursor.begin`."""
         self._items.begin()
 
     async def abegin(self) -> None:
-        """See `AwaitedCursor`."""
+        """The asyncio version of `begin`."""
         await self._items.abegin()
 
     def passed(self) -> None:
-        """See `Cursor`."""
+        """Mark the last delivered item as handled."""
         if self._delivered is not None:
             self._handled = self._delivered
             self._delivered = None
             self._uncommitted += 1
 
     def take(self) -> T | None:
-        """See `Cursor`."""
+        """Return the next loaded item, or None if there is none or a commit is due."""
         item = None if self._uncommitted >= self._batch else self._items.take()
         if item is not None:
             self._delivered = self._position(item)
         return item
 
     def fetch(self) -> Idle | None:
-        """See `Cursor`."""
+        """Load more items, or commit the position if a commit is due. See `Cursor.fetch`."""
 
         async def blocking_fetch() -> Idle | None:
             return self._items.fetch()
@@ -177,7 +182,7 @@ class ConsumerCursor(Generic[T]):
         return run_blocking(self._fetch(blocking_fetch, blocking_advance))
 
     async def afetch(self) -> Idle | None:
-        """See `AwaitedCursor`."""
+        """The asyncio version of `fetch`."""
         return await self._fetch(self._items.afetch, self._aadvance)
 
     async def _fetch(
@@ -189,10 +194,10 @@ class ConsumerCursor(Generic[T]):
                 return idle
         handled = self._handled
         try:
-            with outside_once():  # Timing decides how often this happens.
+            with outside_once():  # The number of commits depends on timing.
                 await advance(handled)
         except (Unavailable, OutcomeUnknown):
             return Idle(RETRY_SECONDS)
-        if self._handled == handled:  # Otherwise another task that shares the cursor has handled more meanwhile.
+        if self._handled == handled:  # Otherwise another task that shares the cursor has handled more items.
             self._uncommitted = 0
         return None

@@ -1,4 +1,4 @@
-"""Signals between threads that stay intact if a signal's handler raises in the middle of them, as Ctrl-C does."""
+"""Thread signaling primitives that stay consistent if a signal handler raises partway through, as Ctrl-C does."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from contextlib import suppress
 
 
 class Flag:
-    """A `threading.Event` that the program's threads may use.
+    """A replacement for `threading.Event` that is safe to use on the application's threads.
 
-    An `Event` keeps its inner lock if an exception comes at the wrong moment, and each later `set` then hangs. One that
-    was made before gevent's patching blocks all greenlets. A flag has no such lock, and each wait makes its own.
+    An `Event` keeps holding its internal lock if an exception arrives at the wrong moment, and every later `set` then
+    hangs. An `Event` created before gevent's monkey patching blocks all greenlets. A flag has no such lock: each wait
+    creates its own.
     """
 
     __slots__ = ("_is_set", "_waiters")
@@ -25,10 +26,10 @@ class Flag:
         return self._is_set
 
     def set(self) -> None:
-        """End all waits, and all further ones until `clear`."""
+        """Wake all waiters, and let further waits return immediately until `clear`."""
         self._is_set = True
         for waiter in self._waiters.copy():
-            with suppress(RuntimeError):  # It was woken already.
+            with suppress(RuntimeError):  # The waiter was already woken.
                 waiter.release()
 
     def clear(self) -> None:
@@ -36,7 +37,7 @@ class Flag:
         self._is_set = False
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait for `set`, and return False if `timeout` seconds have passed first. They may be None or infinite."""
+        """Wait for `set`, and return False if `timeout` seconds pass first. `timeout` may be None or infinite."""
         waiter = threading.Lock()
         waiter.acquire()
         try:
@@ -48,29 +49,29 @@ class Flag:
 
 
 class Doorbell:
-    """Wakes the reader of a queue once for all items that gather until it reads.
+    """Coalesces wakeups: wakes the reader of a queue once for all items that accumulate until it reads.
 
-    A writer appends its item and calls `ring`. The reader calls `answer`, and then takes the items. A ring counts only
-    after `wake` has returned, so one that was interrupted is made again by the next writer.
+    A writer appends its item and calls `ring`. The reader calls `answer`, and then takes the items. A ring only counts
+    once `wake` has returned, so the next writer repeats one that was interrupted.
     """
 
     __slots__ = ("_round", "_rung_in", "_wake")
 
     def __init__(self, wake: Callable[[], object]) -> None:
         self._wake = wake
+        # Replaced each time the reader answers.
         self._round = object()
-        """This is replaced each time that the reader answers."""
         self._rung_in: object = None
 
     def ring(self) -> None:
-        """Wake the reader, unless that was done since it has last answered."""
+        """Wake the reader, unless it was already woken since it last answered."""
         present = self._round
         if self._rung_in is not present:
             self._wake()
             self._rung_in = present
 
     def mute(self) -> None:
-        """Wake the reader no more, because it is about to answer anyway."""
+        """Suppress wakeups until the next `answer`, because the reader is about to answer anyway."""
         self._rung_in = self._round
 
     def answer(self) -> None:

@@ -1,4 +1,4 @@
-"""A node's stream of changes of the leader, and the thread that passes them to a function in a node or a worker."""
+"""A node's stream of leader changes, and the thread that passes them to a callback in a node or a worker."""
 
 from __future__ import annotations
 
@@ -21,28 +21,31 @@ log = logging.getLogger("raftcluster.node")
 
 RETRY_SECONDS: Final = 0.2
 FAILURE_SECONDS: Final = 1.0
-"""Between two looks without a signal: a node that fails gives none."""
+"""Polling interval in the absence of a signal, since a node that fails does not send one."""
 
 
 class Leaders(Followers):
-    """A node's streams of its leader, and their callbacks. Any thread may use it."""
+    """A node's streams of leader changes, and their callbacks. Thread-safe."""
 
     def __init__(self, leader: Callable[[], str | None]) -> None:
-        """`leader()` returns the name of the present one."""
+        """Follow the function `leader`, which returns the name of the current leader or None."""
         super().__init__()
         self._leader = leader
+        # A single thread that queries the node on behalf of all `awatch` streams.
         self._relay: LeaderCallback | None = None
-        """This one thread asks the node on behalf of all streams of `awatch`."""
         self._relay_lock = threading.Lock()
         self._relayed: Value = None
         self._relay_followers = Followers()
 
     def watch(self) -> Iteration[Value]:
-        """Return a stream that gives {"leader": name or None} at once, and again whenever the leader changes."""
+        """Return a stream that yields {"leader": name or None} immediately, and again whenever the leader changes."""
         return self.add(Iteration(_Cursor(lambda: {"leader": self._leader()}, FAILURE_SECONDS)))
 
     def awatch(self) -> AsyncIteration[Value]:
-        """Do as `watch` does, at no cost while the leader stays. A node that has failed has no leader."""
+        """The asyncio version of `watch`, which costs nothing while the leader is unchanged.
+
+        A node that has failed reports no leader.
+        """
         with self._relay_lock:
             if self._relay is None:
                 self._relay = self.add(LeaderCallback(self.watch, self._on_leader, name="leader-relay"))
@@ -60,27 +63,30 @@ class Leaders(Followers):
 
 
 class _Cursor:
-    """Follows the changes of the leader. It is a `raftcluster.internal.waiting.aio.Cursor`."""
+    """A `raftcluster.internal.waiting.aio.Cursor` over leader changes."""
 
     def __init__(self, read: Callable[[], Value], seconds: float | None) -> None:
-        """`read` returns the present item. Without a signal it is called again after `seconds`, or never with None."""
+        """Follow the function `read`, which returns the current item.
+
+        In the absence of a signal, `read` is polled every `seconds`, or never if `seconds` is None.
+        """
         self._read = read
         self._seconds = seconds
         self._last: Value = None
         self._item: Value = None
 
     def begin(self) -> None:
-        """There is no position."""
+        """Do nothing: this cursor has no position."""
 
     async def abegin(self) -> None:
-        """There is no position."""
+        """Do nothing: this cursor has no position."""
 
     async def afetch(self) -> Idle | None:
-        """Do as `fetch` does, for a `read` that does not wait."""
+        """The asyncio version of `fetch`. `read` must not block."""
         return self.fetch()
 
     def passed(self) -> None:
-        """Nothing is recorded."""
+        """Do nothing: this cursor does not record the reader's progress."""
 
     def take(self) -> Value:
         item, self._item = self._item, None
@@ -94,7 +100,7 @@ class _Cursor:
 
 
 class LeaderCallback(Background, Closing):
-    """The result of `on_leader`. To end the calls, close it or leave its `with`. Any thread may use it."""
+    """The handle returned by `on_leader`. Close it or leave its `with` block to stop the callbacks. Thread-safe."""
 
     def __init__(
         self, watch: Callable[[], Iteration[Value]], callback: Callable[[str | None], object], *, name: str = "leader"
@@ -105,17 +111,17 @@ class LeaderCallback(Background, Closing):
         super().__init__(name, close_seconds=limits.CALL_SECONDS)
         self._watch, self._callback = watch, callback
         self._items: Iteration[Value] | None = None
+        # The argument of the last callback, or empty before the first.
         self._passed: list[str | None] = []
-        """The last argument, if there was a call."""
         self.start()
 
     def signal(self) -> None:
-        """Do nothing, because the stream gets the signal. `Followers` needs this method."""
+        """Do nothing, because the stream receives the signal. `Followers` requires this method."""
 
     def close(self) -> None:
-        """End the calls, and wait up to 2 s for one that is running.
+        """Stop the callbacks, and wait up to 2 s for a running one to finish.
 
-        The function itself may call this, and a second call does nothing.
+        May be called from the callback itself. Idempotent.
         """
         self._closed.set()
         if self._items is not None:

@@ -1,10 +1,10 @@
-"""Lines of threads and tasks that wait for something of which each can have one, such as a lease or an item.
+"""Wait queues (*lines*) of threads and tasks that compete for a resource, such as a lease or a queue item.
 
-Only the first of a line looks at the tables, and only when the state machine has changed or a known time has come. If
-there is something to have, it makes an attempt, and invites as many others as can succeed, too. So a change costs one
-read however many wait, and an idle line costs nothing.
+Only the head of a line checks the tables, and only when the state machine has changed or a known time has come. If
+something is available, it makes an attempt, and invites as many other waiters as can succeed too. A change therefore
+costs one read no matter how many are waiting, and an idle line costs nothing.
 
-Each event loop has lines of its own, and so have the threads together. A loop that is blocked holds up nobody else.
+Each event loop has its own lines, and all threads share another set, so a blocked loop holds up no one else.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, run_b
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.05
-"""The first of a line looks at this interval if nothing announces the changes, as with a node of release 0.2."""
+"""Interval at which the head of a line polls if changes are not signaled, as with a node of release 0.2."""
 RETRY_SECONDS: Final = 0.1
-"""A waiter pauses for this long when the cluster or the node has not answered."""
+"""Delay before a waiter retries when the cluster or the node did not answer."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
-"""A waiter pauses for this long after an attempt in vain, because its node's time may be ahead of the leader's."""
+"""Delay after an unsuccessful attempt, because the time on the waiter's node may be ahead of the leader's."""
 INVITED: Final = 8
-"""At most this many waiters of a line make their attempts at once.
+"""Maximum number of waiters in a line that make their attempts concurrently.
 
-An unrelated read waits while the nodes apply their commands, and needs one of the loop's `CALLS_AT_ONCE` slots, too.
-`benchmarks.waiting` measures that wait.
+An unrelated read has to wait while the nodes apply the waiters' commands, and also needs one of the loop's
+`CALLS_AT_ONCE` slots. `benchmarks.waiting` measures that delay.
 """
 
 
 class NotRepeatable(OutcomeUnknown):
-    """The command has run, but its result cannot be read. A repetition would end in the same way."""
+    """The command ran, but its result cannot be read. A retry would end the same way."""
 
 
 class Outlook(NamedTuple):
-    """What the first of a line has seen in the tables."""
+    """What the head of a line found in the tables."""
 
     free: int
-    """This many attempts can succeed now."""
+    """Number of attempts that can succeed now."""
     seconds: float = math.inf
-    """If none can, that changes after this many seconds of cluster time, even without a command."""
+    """If `free` is 0, the seconds of cluster time after which that changes even without a command."""
 
 
 @dataclass(slots=True, eq=False)
@@ -63,17 +63,17 @@ class _Waiter(Generic[T]):
     look: Callable[[], Awaitable[Outlook]]
     attempt: Callable[[bool], Awaitable[T]]
     is_invited: bool = False
-    """True if its next step is an attempt."""
+    """Whether the waiter's next step is an attempt."""
 
 
 _Line = OrderedDict[_Waiter[Any], None]
 
 
 class Lines:
-    """The lines at one state machine, in one node or worker. Any thread may use it."""
+    """The lines of waiters for one state machine, in one node or worker. Thread-safe."""
 
     def __init__(self, *, is_signalled: bool = True) -> None:
-        """`is_signalled` says whether the owner calls `signal` after each change. Otherwise the lines poll."""
+        """Set up the lines. They poll unless `is_signalled`, which means that the owner calls `signal` on changes."""
         self._is_signalled = is_signalled
         self._is_closed = False
         self._changes = 0
@@ -81,31 +81,31 @@ class Lines:
         forks.on_fork(self, Lines._on_fork)
 
     def _begin(self) -> None:
-        """Begin without waiters."""
+        """Reset to a state without waiters."""
         self._lock = threading.RLock()  # The garbage collector may end an interrupted wait while this is held.
         self._lines: dict[object, _Line] = {}
         self._followers = Followers()
 
     def _on_fork(self) -> None:
-        """Begin again in a forked process, which has none of its parent's threads."""
+        """Reset in a forked child, which has none of its parent's threads."""
         self._begin()
 
     def wait(self, name: str, seconds: float, look: Callable[[], Outlook], attempt: Callable[[bool], T]) -> T:
-        """Wait in a line until an attempt succeeds, also through elections and restarts of a worker's node.
+        """Wait in a line until an attempt succeeds, even across elections and restarts of a worker's node.
 
         Args:
             name: The name of the line.
-            seconds: After this long the last attempt is made. It may be infinite.
-            look: It reads whether an attempt is worth making.
-            attempt: It returns something true if it has succeeded. Its argument is True if the attempt before has an
-                unknown outcome. It must then send the same command again, which gets the same request id.
+            seconds: The timeout, after which one last attempt is made. May be infinite.
+            look: Checks whether an attempt is worth making.
+            attempt: Makes an attempt, and returns a truthy value on success. Its argument is True if the outcome of the
+                previous attempt is unknown. It must then resend the same command, which gets the same request id.
 
         Returns:
             The result of the last attempt.
 
         Raises:
-            Unavailable: The last attempt has raised this, or the node or worker was closed.
-            OutcomeUnknown: The outcome of an attempt was still unknown at the end, or can no longer be learned.
+            Unavailable: The last attempt raised it, or the node or worker was closed.
+            OutcomeUnknown: The outcome of an attempt was still unknown at the timeout, or can no longer be determined.
         """
 
         async def blocking_look() -> Outlook:
@@ -115,23 +115,24 @@ class Lines:
             return attempt(is_repeated)
 
         forks.notice()
-        # A thread begins with an attempt wherever it stands, because that refuses a thread which must not wait.
+        # A thread always starts with an attempt, wherever it is in line, because that rejects a thread that must not
+        # wait.
         waiter = _Waiter(ThreadWake(), blocking_look, blocking_attempt, is_invited=True)
         try:
             return copy_context().run(run_blocking, self._wait(name, seconds, waiter))
-        except BaseException:  # A signal's handler may have raised while the waiter entered or left its line.
+        except BaseException:  # A signal handler may have raised while the waiter entered or left its line.
             self._leave(name, waiter)
             raise
 
     async def await_(
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
-        """Do the same as `wait`, from asyncio. An attempt that is cancelled must give back what it has got."""
+        """The asyncio version of `wait`. A canceled attempt must release whatever it acquired."""
         forks.notice()
         return await self._wait(name, seconds, _Waiter(TaskWake(), look, attempt))
 
     def signal(self, index: int = 0) -> None:
-        """Have the first of each line look again. It ignores `index`, so it can be the callback of `Host.on_apply`."""
+        """Make the head of each line check again. Ignores `index`, so it can serve as a `Host.on_apply` callback."""
         with self._lock:
             self._changes += 1
             for line in self._lines.values():
@@ -139,11 +140,11 @@ class Lines:
         self._followers.signal()
 
     def awatch(self) -> AsyncIteration[bool]:
-        """Return an iterator that yields True at once, and again whenever `signal` was called since the last item."""
+        """Return an iterator that yields True immediately, and again if `signal` was called since the last item."""
         return self._followers.add(AsyncIteration(_ChangeCursor(lambda: self._changes)))
 
     def close(self) -> None:
-        """End all waits with `Unavailable`, and refuse further ones."""
+        """Fail all current and future waits with `Unavailable`."""
         self._is_closed = True
         with self._lock:
             for line in self._lines.values():
@@ -152,7 +153,7 @@ class Lines:
         self._followers.close()
 
     def _expect_signals(self) -> bool:
-        """Return whether each further change will be signalled. The first of a line asks this before it waits."""
+        """Return whether every further change will be signaled. The head of a line checks this before it waits."""
         return self._is_signalled
 
     async def _wait(self, name: str, seconds: float, waiter: _Waiter[T]) -> T:
@@ -177,7 +178,7 @@ class Lines:
                     await wake.sleep(RETRY_SECONDS)
 
     async def _attempt(self, waiter: _Waiter[T], end: float) -> T:
-        """Make one attempt. If its outcome is unknown, repeat it until that is known or the time `end` has come."""
+        """Make one attempt. If its outcome is unknown, retry until it is known or the deadline `end` has passed."""
         ids = RepeatedIds()
         unknown: OutcomeUnknown | None = None
         try:
@@ -188,7 +189,7 @@ class Lines:
                 except NotRepeatable:
                     raise
                 except OutcomeUnknown as error:
-                    if error.subject == "request":  # The first attempt is older than the kept results, and stays so.
+                    if error.subject == "request":  # The first attempt is older than the retained results.
                         raise
                     unknown = error
                 except Unavailable:
@@ -197,7 +198,7 @@ class Lines:
                 except Refusal as error:
                     if unknown is None:
                         raise
-                    # The node takes no further attempt, but the first one may have been applied.
+                    # The node refuses further attempts, but the first one may have been applied.
                     raise OutcomeUnknown(error.message, subject=error.subject, remedy=error.remedy) from error
                 if time.monotonic() >= end or self._is_closed:
                     raise unknown
@@ -206,7 +207,10 @@ class Lines:
             waiter.is_invited = False
 
     async def _pause(self, line: _Line, waiter: _Waiter[T]) -> float:
-        """Return the seconds for which the waiter has nothing to do. The first of a line looks, and invites."""
+        """Return how many seconds the waiter can sleep.
+
+        The head of a line first checks the tables, and invites waiters to make an attempt if any can succeed.
+        """
         with self._lock:
             if next(iter(line)) is not waiter:
                 return math.inf
@@ -222,7 +226,7 @@ class Lines:
 
     @contextmanager
     def _place(self, name: str, waiter: _Waiter[T]) -> Iterator[_Line]:
-        """Keep the waiter in its line during the block. One that finds no line begins with an attempt."""
+        """Keep the waiter in its line during the block. A waiter that is alone in its line starts with an attempt."""
         with self._lock:
             line = self._lines.setdefault((name, waiter.wake.loop), OrderedDict([(waiter, None)]))
             line[waiter] = None
@@ -233,7 +237,7 @@ class Lines:
             self._leave(name, waiter)
 
     def _leave(self, name: str, waiter: _Waiter[T]) -> None:
-        """Take the waiter out of its line, if it is still there. No line is ever empty, even if this is interrupted."""
+        """Remove the waiter from its line if it is still there. Never leaves an empty line, even if interrupted."""
         key = (name, waiter.wake.loop)
         with self._lock:
             line = self._lines.get(key)
@@ -252,20 +256,20 @@ class Lines:
 
 
 class _ChangeCursor:
-    """An `AwaitedCursor` that has an item whenever a number differs from the one that it has seen last."""
+    """An `AwaitedCursor` that yields an item whenever a number differs from the value that it last saw."""
 
     def __init__(self, number: Callable[[], int]) -> None:
         self._number = number
         self._seen = -1
 
     def begin(self) -> None:
-        """There is no position to find."""
+        """Do nothing: this cursor has no position."""
 
     async def abegin(self) -> None:
-        """There is no position to find."""
+        """Do nothing: this cursor has no position."""
 
     def passed(self) -> None:
-        """Nothing is recorded."""
+        """Do nothing: this cursor does not record the reader's progress."""
 
     def take(self) -> bool | None:
         before = self._seen

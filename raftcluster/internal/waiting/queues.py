@@ -1,10 +1,10 @@
-"""Waits for an item of a `SimpleQueue`, for no longer than a given time.
+"""A reliable timeout for waiting on a `SimpleQueue`.
 
-In Python 3.11 and 3.12, `SimpleQueue.get(timeout=...)` can wait forever. It first takes the queue's lock if that is
-free, and then computes the time that is left. If the thread was held up meanwhile, that time is negative, which means
-"no limit". A timeout of some microseconds needs only a busy processor for that.
+In Python 3.11 and 3.12, `SimpleQueue.get(timeout=...)` can block forever. It first takes the queue's lock if it is
+free, and then computes the remaining time. If the thread was delayed in between, that time is negative, which means "no
+limit". With a timeout of a few microseconds, a busy CPU is enough to trigger this.
 
-`queue.Queue` has no such fault. But it is slower, and a signal handler must not put anything into it.
+`queue.Queue` does not have this bug, but it is slower, and a signal handler must not put anything into it.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ T = TypeVar("T")
 def get_within(queue: SimpleQueue[T], seconds: float | None) -> T:
     """Return the next item of a queue that only this thread reads.
 
-    Raises `Empty` if there is none after `seconds`. With None, the wait has no limit.
+    Raises `Empty` if there is none after `seconds`. If `seconds` is None, wait indefinitely.
     """
     try:
         return queue.get_nowait()
     except Empty:
-        pass  # The attempt has taken the queue's lock, so the wait below begins at once, with all of its time.
+        pass  # That attempt took the queue's lock, so the wait below starts immediately, with its full timeout.
     return queue.get(timeout=seconds)

@@ -1,8 +1,8 @@
-"""A signal with which any thread wakes one waiting thread or task.
+"""Signals with which any thread can wake one waiting thread or task.
 
-The waiter calls `clear`, then looks for what it needs, and then calls `wait`. So it misses no signal that comes after
-it has looked. Both kinds have the same methods, so that one coroutine can serve threads and tasks: see `run_blocking`.
-In a command or read, each wait raises `Rejected`.
+The waiter calls `clear`, checks its condition, and then calls `wait`, so it cannot miss a signal that arrives after the
+check. `ThreadWake` and `TaskWake` have the same methods, so that one coroutine can serve both threads and tasks: see
+`run_blocking`. Inside a command or read, every wait raises `Rejected`.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ class ThreadWake:
         self._event = Flag()
 
     def signal(self) -> None:
-        """End the present or the next wait. Any thread may call it."""
+        """End the current or the next wait. May be called from any thread."""
         self._event.set()
 
     def clear(self) -> None:
-        """Forget the signals so far."""
+        """Discard any signals received so far."""
         self._event.clear()
 
     async def wait(self, seconds: float) -> None:
@@ -42,40 +42,40 @@ class ThreadWake:
         self._event.wait(seconds)
 
     async def sleep(self, seconds: float) -> None:
-        """Wait for `seconds`, whatever signals come."""
+        """Sleep for `seconds`, ignoring signals."""
         refuse_waiting()
         time.sleep(seconds)
 
 
 class TaskWake:
-    """Wakes a task of the event loop in which it was made."""
+    """Wakes a task of the event loop in which this object was created."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self._event = asyncio.Event()
+        # Coalesces signals, so that the loop is woken only once until `clear`.
         self._is_signalled = False
-        """This spares the loop all further signals until `clear`."""
 
     def signal(self) -> None:
-        """End the present or the next wait. Any thread may call it."""
+        """End the current or the next wait. May be called from any thread."""
         if not self._is_signalled:
             self._is_signalled = True
-            with contextlib.suppress(RuntimeError):  # It is raised if the loop is closed.
+            with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
                 self.loop.call_soon_threadsafe(self._event.set)
 
     def close(self) -> None:
-        """End the wait, because what it waits for has ended."""
+        """End the wait, because the source that it is waiting on has been closed."""
         self.signal()
 
     def clear(self) -> None:
-        """Forget the signals so far."""
+        """Discard any signals received so far."""
         self._is_signalled = False
         self._event.clear()
 
     async def wait(self, seconds: float) -> None:
         """Wait for a signal, for at most `seconds`, which may be infinite."""
         refuse_waiting()
-        # In Python 3.11.2, `asyncio.timeout` would raise `CancelledError` in the clean-up of a cancelled task.
+        # In Python 3.11.2, `asyncio.timeout` would raise `CancelledError` during the cleanup of a canceled task.
         timer = None if seconds == math.inf else self.loop.call_later(seconds, self._event.set)
         try:
             await self._event.wait()
@@ -84,7 +84,7 @@ class TaskWake:
                 timer.cancel()
 
     async def sleep(self, seconds: float) -> None:
-        """Wait for `seconds`, whatever signals come."""
+        """Sleep for `seconds`, ignoring signals."""
         refuse_waiting()
         await asyncio.sleep(seconds)
 
@@ -93,7 +93,7 @@ Wake = ThreadWake | TaskWake
 
 
 def run_blocking(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never suspends on this thread, without an event loop, and return its result."""
+    """Run a coroutine on this thread without an event loop, and return its result. It must never suspend."""
     try:
         work.send(None)
     except StopIteration as end:
