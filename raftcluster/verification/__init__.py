@@ -1,4 +1,4 @@
-"""The verification that all members have the same tables, and that each can read what it has stored.
+"""Verification that all members have the same tables, and that each can read what it has stored.
 
-Begin with `verifier`, which asks every member's `table_checker` and makes a `report` of the answers.
+Start with `verifier`, which queries every member's `table_checker` and builds a `report` from the answers.
 """

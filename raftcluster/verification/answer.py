@@ -1,17 +1,17 @@
-"""A member's answer to a verification, as frames and as the collected result.
+"""A member's answer to a verification: its frames on the wire, and the result assembled from them.
 
 {"armed": true}
-    The member waits for the mark's entry.
+    The member is waiting for the mark's entry.
 {"index"}
-    It has applied that entry, and has taken an image of its tables.
+    The member has applied that entry and taken an image of its tables.
 {"table", "ranges": [[last key or nil, rows, SHA-256], ...]}
-    In the first round, it sends the digests of each table, in order.
+    First round: the digests of each table, in order.
 {"range", "rows": [[key, first half of the value's SHA-256], ...]}
-    In the second round, it sends the rows of each wanted range, which it names by its number.
+    Second round: the rows of each requested range, which is identified by its number.
 {"entries", "troubles": [[where, key or nil, text], ...], "more"}
-    The last frame has the number of intact log entries, and the damage that was found.
+    The last frame: the number of intact log entries, and any damage that was found.
 {"error"}
-    This frame may come instead of any other, and says why there is no answer.
+    May be sent instead of any other frame, and explains why there is no answer.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from raftcluster.internal.limits import MIB
 from raftcluster.storage.digest import Range, Ranges
 
 VERIFY_BYTES: Final = 64 * MIB
-"""One member may send this many bytes of digests. Those of ten million rows take 3 MB."""
+"""Maximum bytes of digests from one member. The digests of ten million rows take 3 MB."""
 
 
 TABLES: Final = "tables"
-"""`Trouble.where` when the tables could not be read to their end."""
+"""The value of `Trouble.where` if the tables could not be read to the end."""
 LOG: Final = "log"
 DIGEST_BYTES: Final = 32
 ROW_DIGEST_BYTES: Final = 16
@@ -39,7 +39,7 @@ _ITEM_BYTES: Final = 16
 
 
 class KeyRange(NamedTuple):
-    """The keys of `table` after `after` up to `last`, or with None to the end."""
+    """The keys of `table` with after < key <= last. If `last` is None, the range extends to the end of the table."""
 
     table: str
     after: bytes
@@ -51,10 +51,10 @@ class KeyRange(NamedTuple):
 
 
 class Trouble(NamedTuple):
-    """Describes a piece of damaged data."""
+    """A piece of damaged data."""
 
     where: str
-    """A table, `TABLES` or `LOG`."""
+    """A table's name, `TABLES` or `LOG`."""
     key: bytes | None
     text: str
 
@@ -66,17 +66,17 @@ class Answer:
     index: int = 0
     tables: dict[str, list[Range]] = field(default_factory=dict)
     rows: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
-    """Digests of values by the number of the wanted range and by key."""
+    """Digests of the rows' values, by the number of the requested range and then by key."""
     entries: int = 0
     troubles: list[Trouble] = field(default_factory=list)
     more: int = 0
-    """The number of further troubles."""
+    """Number of further problems that are not listed in `troubles`."""
     is_complete: bool = False
     _bytes: int = 0
 
     @property
     def count(self) -> int:
-        """The rows of all tables so far."""
+        """The total number of rows reported so far, in all tables."""
         return sum(each.rows for ranges in self.tables.values() for each in ranges)
 
     def ranges(self, table: str) -> list[Range]:
@@ -89,7 +89,7 @@ class Answer:
 
         Raises:
             FrameError: The frame is malformed, or the answer is too large.
-            Unavailable: The frame reports an error of the member.
+            Unavailable: The frame reports an error on the member.
         """
         match frame:
             case {"error": str(text)}:

@@ -1,6 +1,6 @@
-"""The report of a verification, from the answers of several nodes.
+"""Builds the report of a verification from the answers of several nodes.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ SILENT: Final = "not answered"
 
 @dataclass(frozen=True)
 class NodeFinding:
-    """Holds what the verification has found about one member."""
+    """The verification's findings for one member."""
 
     id: str
     name: str
     reason: str
-    """The reason why there is no answer; empty if there is one."""
+    """Why the member did not answer, or empty if it did."""
     index: int
     rows: int
     log_entries: int
-    """The number of intact entries."""
+    """The number of intact log entries."""
     troubles: Sequence[Trouble]
     more_troubles: int
 
     @classmethod
     def of(cls, id: str, name: str, answer: Answer | None, reason: str = "") -> NodeFinding:
-        """Return the finding of an answer, or of the `reason` why there is none."""
+        """Create the finding from a member's answer, or from the `reason` why there is none."""
         if answer is None:
             return cls(id, name, reason, 0, 0, 0, [], 0)
         troubles = sorted(answer.troubles, key=lambda each: (each.where, each.key or b""))
@@ -48,15 +48,16 @@ class NodeFinding:
 
 @dataclass(frozen=True)
 class TableFinding:
-    """One table on all nodes."""
+    """The result of comparing one table across all nodes."""
 
     table: str
     rows: int
-    """The highest number on any node."""
+    """The highest row count on any node."""
     nodes: Mapping[str, str]
-    """The state of each node's table, by the node's name: `EQUAL`, `DIFFERENT`, `UNREADABLE` or `SILENT`.
+    """The state of each node's copy of the table, by node name: `EQUAL`, `DIFFERENT`, `UNREADABLE` or `SILENT`.
 
-    `DIFFERENT` means that it differs from the majority of the answers or, without a majority, from any of them.
+    `DIFFERENT` means that the copy differs from the majority of the answers or, if there is no majority, from any of
+    them.
     """
     digests: Mapping[str, str]
 
@@ -68,9 +69,9 @@ class RowFinding:
     table: str
     key: bytes
     nodes: Mapping[str, str | None]
-    """The digest of its value by the node's name; None on nodes without the row."""
+    """The digest of the row's value, by node name. None for nodes that lack the row."""
     odd: Sequence[str]
-    """The nodes that differ from the majority; without a majority, all."""
+    """The nodes that differ from the majority, or all nodes if there is no majority."""
 
 
 @dataclass(frozen=True)
@@ -83,13 +84,17 @@ class VerificationReport:
     tables: Sequence[TableFinding]
     rows: Sequence[RowFinding]
     more_ranges: int
-    """The number of further ranges that differ, whose rows were not compared."""
+    """The number of further mismatched ranges, whose rows were not compared."""
     uninspected: Sequence[str] = ()
-    """State machines that an offline verification did not have: their rows were read, but not inspected."""
+    """State machines that were not available to an offline verification. Their rows were read, but not inspected."""
 
     @property
     def verdict(self) -> Verdict:
-        """damaged: tables differ, or data is unreadable; incomplete: no damage, but a member did not answer."""
+        """The overall result: "sound", "damaged" or "incomplete".
+
+        "damaged" means that tables differ or data is unreadable. "incomplete" means that no damage was found, but a
+        member did not answer.
+        """
         error = self.error()
         if error is None:
             return "sound"
@@ -115,7 +120,7 @@ class VerificationReport:
         return None
 
     def _damage(self) -> list[tuple[str, str]]:
-        """Return the place and the node's name of each difference and each trouble."""
+        """Return the location and node name of each mismatch and each piece of damaged data."""
         odd = [(t.table, n) for t in self.tables for n, state in t.nodes.items() if state in (DIFFERENT, UNREADABLE)]
         return odd + [(each.where, node.name) for node in self.nodes for each in node.troubles]
 
@@ -130,14 +135,14 @@ class VerificationReport:
 
 
 def common_index(answers: Mapping[str, Answer]) -> tuple[int, dict[str, Answer]]:
-    """Return the index of most answers, in doubt the lower one, and the answers with it."""
+    """Return the most common index among the answers (the lowest, on a tie), and the answers with that index."""
     counts = Counter(each.index for each in answers.values())
     index = max(counts, key=lambda index: (counts[index], -index), default=0)
     return index, {name: answer for name, answer in answers.items() if answer.index == index}
 
 
 def differing(answers: Sequence[Answer]) -> list[KeyRange]:
-    """Return the ranges in which answers with the same index differ, between boundaries that all of them have."""
+    """Return the key ranges in which answers at the same index differ, using only the boundaries that all share."""
     found = []
     for table in sorted({name for each in answers for name in each.tables}):
         columns = [column for each in answers if _whole(column := each.ranges(table))]
@@ -154,7 +159,7 @@ def differing(answers: Sequence[Answer]) -> list[KeyRange]:
 
 
 def compare_tables(answers: Mapping[str, Answer], silent: Sequence[str]) -> list[TableFinding]:
-    """Compare all tables; `answers` by the node's name, all with the same index."""
+    """Compare all tables. `answers` is keyed by node name, and all answers must have the same index."""
     found = []
     for table in sorted({name for each in answers.values() for name in each.tables}):
         columns = {name: each.ranges(table) for name, each in answers.items()}
@@ -170,7 +175,7 @@ def compare_tables(answers: Mapping[str, Answer], silent: Sequence[str]) -> list
 def compare_rows(wanted: Sequence[KeyRange], answers: Mapping[str, Answer], limit: int) -> list[RowFinding]:
     """Compare the rows in the answers to a second round.
 
-    A node sends at most `limit` rows of a range. Rows after the last of these are ignored.
+    A node sends at most `limit` rows per range. If it reached that limit, keys after its last row are ignored.
     """
     found = []
     for number, each in enumerate(wanted):
@@ -199,9 +204,9 @@ def _cut(column: Sequence[Range], shared: set[bytes | None]) -> list[list[Range]
 
 
 def _odd(values: Mapping[str, str | None]) -> list[str]:
-    """Return the names whose value is not the majority's.
+    """Return the names whose value differs from the majority's.
 
-    Without a majority these are all, and with equal values none.
+    Return all names if there is no majority, and none if all values are equal.
     """
     counts = Counter(values.values())
     if len(counts) <= 1:

@@ -1,9 +1,9 @@
-"""A member's part of a verification: an image of its tables at the mark's entry, their digests and their damage.
+"""A member's side of a verification: take an image of its tables at the mark's entry, digest them, and find damage.
 
-The tick thread takes the image when it applies the entry, which takes as long as copying a dictionary. The thread that
+The tick thread takes the image when it applies the entry, which costs as much as copying a dictionary. The thread that
 answers then computes the digests, has each row inspected by its state machine, and checks the row counts and the log's
-checksums. It works in small pieces with pauses between them, so it uses at most `VERIFY_SHARE` of a core, and the tick
-thread waits for one piece at most.
+checksums. It works in small pieces with pauses in between, so it uses at most `VERIFY_SHARE` of a core, and the tick
+thread waits for at most one piece.
 """
 
 from __future__ import annotations
@@ -29,27 +29,27 @@ from raftcluster.storage.ports import Entry, Log, Row
 from raftcluster.verification.answer import LOG, ROW_DIGEST_BYTES, TABLES, KeyRange, Trouble
 
 VERIFY_SHARE: Final = 0.5
-"""An examination takes this share of one core's time."""
+"""Fraction of one CPU core that checking the tables may use."""
 VERIFY_TROUBLES: Final = 100
-"""A node names this many damaged rows, and only counts the others."""
+"""Maximum number of damaged rows that a node lists. The rest are only counted."""
 
 
 Inspect = Callable[[str, bytes, bytes], None]
-"""`(table without its machine's name, key, value)` raises for an invalid row."""
+"""A row inspector. It takes the table's name (without the machine), key and value, and raises for an invalid row."""
 
 MARK_BYTES: Final = 16
 MARK_SECONDS: Final = 30.0
-"""The time for a node that trails to apply the mark's entry."""
+"""Timeout for a lagging node to apply the mark's entry."""
 PIECE_SECONDS: Final = 1.0
-"""Frames are sent at least this often, as a sign of progress."""
+"""Maximum interval between frames, which serve as a sign of progress."""
 PIECE_RANGES: Final = 1_024
 _CREDIT_SECONDS: Final = 0.01
-"""After a pause that took too long, the following pauses are shortened by at most this many seconds in all."""
+"""Maximum total time by which later pauses are shortened to make up for one that took too long."""
 _TEXT_CHARACTERS: Final = 200
 
 
 class TableChecker:
-    """Examines this node's tables. The tick thread calls `on_applied`, and any thread may call `check`."""
+    """Checks this node's tables. The tick thread calls `on_applied`, and any thread may call `check`."""
 
     def __init__(
         self,
@@ -62,9 +62,9 @@ class TableChecker:
         """Prepare the checker.
 
         Args:
-            entry, image: They are called with a log index, on the tick thread.
-            inspectors: The inspector of each state machine's rows, by the name of the state machine.
-            rest: It pauses for the given seconds, and raises `Unavailable` when the node closes.
+            entry, image: Return the log entry, or an image of the tables, at a log index. Called on the tick thread.
+            inspectors: The row inspector of each state machine, by machine name.
+            rest: Sleeps for the given number of seconds, and raises `Unavailable` when the node closes.
         """
         self._entry = entry
         self._image = image
@@ -74,14 +74,14 @@ class TableChecker:
         self._armed: dict[bytes, SimpleQueue[Image | RaftclusterError]] = {}
 
     def on_applied(self, index: int) -> None:
-        """Take the image if the entry at `index`, which was just applied, has an awaited mark."""
+        """Take an image if the entry just applied at `index` contains a mark that a check is waiting for."""
         if not self._armed:
             return
         entry = self._entry(index)
         for mark in list(self._armed):
-            if entry is not None and mark in entry[0]:  # 16 random bytes occur nowhere else
+            if entry is not None and mark in entry[0]:  # The mark's 16 random bytes occur nowhere else.
                 box = self._armed.pop(mark, None)
-                if box is None:  # the check has ended meanwhile
+                if box is None:  # The check has ended in the meantime.
                     continue
                 try:
                     box.put(self._image(index))
@@ -91,9 +91,9 @@ class TableChecker:
     def check(
         self, mark: bytes, wanted: Sequence[KeyRange] | None, seconds: float = MARK_SECONDS
     ) -> Generator[Value, None, None]:
-        """Yield the frames of an answer, which `answer` describes. The mark may be proposed after the first frame.
+        """Yield the frames of an answer, as described in `answer`. The mark may be proposed after the first frame.
 
-        With `wanted`, the answer has only the rows of these ranges.
+        If `wanted` is given, the answer contains only the rows of those ranges.
 
         Raises:
             Unavailable: The mark is not applied within `seconds`, or the node closes.
@@ -104,7 +104,7 @@ class TableChecker:
             yield {"armed": True}
             image = self._wait(box, time.monotonic() + seconds)
         finally:
-            self._armed.pop(mark, None)  # a late image is freed with its box
+            self._armed.pop(mark, None)  # A late image is freed along with its box.
         try:
             yield {"index": image.index}
             if wanted is None:
@@ -130,7 +130,7 @@ class TableChecker:
 
 
 def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
-    """Return the row inspectors by the machine's name, with the engine's own."""
+    """Return the row inspectors by machine name, including the engine's own."""
     found = {machine.name: machine.inspect for machine in machines if isinstance(machine, Inspectable)}
     return {**found, Ring.MACHINE: Ring.inspect}
 
@@ -138,7 +138,7 @@ def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
 def check_image(
     image: Image, scrub_log: Callable[[], int], inspectors: Mapping[str, Inspect], rest: Callable[[float], None]
 ) -> Iterator[Value]:
-    """Yield the frames after the index: digests of all tables, then the damage. Consumes the image."""
+    """Yield the frames that follow the index frame: all tables' digests, then the damage. Consumes the image."""
     damage = _Damage()
     table = ""
     last = b""
@@ -176,7 +176,7 @@ def check_image(
 
 
 def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float], None]) -> Iterator[Value]:
-    """Yield the frames after the index: the first `VERIFY_ROWS` rows of each wanted range."""
+    """Yield the frames that follow the index frame: the first `VERIFY_ROWS` rows of each requested range."""
     found: list[list[Value]] = [[] for _ in wanted]
     sent_at = time.monotonic()
     for table, rows in _paced(image, rest):
@@ -198,9 +198,9 @@ def row_digest(value: bytes) -> bytes:
 
 
 def _paced(image: Image, rest: Callable[[float], None]) -> Iterator[tuple[str, list[Row]]]:
-    """Yield the image's chunks, with pauses that keep this thread to `VERIFY_SHARE` of a core.
+    """Yield the image's chunks, with pauses that limit this thread to `VERIFY_SHARE` of a core.
 
-    Waiting for a core or for the disk counts as a pause, and a pause that took too long shortens the next ones.
+    Waiting for a core or for the disk counts as a pause, and a pause that took too long shortens the following ones.
     """
     due = time.monotonic()
     used = time.thread_time()
@@ -226,7 +226,7 @@ def _inspect(table: str, rows: Sequence[Row], inspectors: Mapping[str, Inspect],
 
 
 class _Damage:
-    """The first `VERIFY_TROUBLES` troubles, and the number of others."""
+    """The first `VERIFY_TROUBLES` problems found, and a count of the rest."""
 
     def __init__(self) -> None:
         self.troubles: list[Trouble] = []

@@ -1,9 +1,9 @@
-"""The comparison of all members' tables, led by the node that was asked for it.
+"""Compares all members' tables, coordinated by the node that received the request.
 
-1. Each member arms itself for a random mark. The command `["mark"]` is then proposed with the mark as its request id,
+1. Each member is armed with a random *mark*. The command `["mark"]` is then proposed with the mark as its request id,
    and every member takes an image of its tables at that entry.
-2. The members send digests of ranges of rows, and the damage that they found. Equal digests are equal tables.
-3. Where ranges differ, a second round at a new mark compares their rows. Its result is true of that later entry.
+2. The members send digests of row ranges, and any damage that they found. Equal digests mean equal tables.
+3. If any ranges differ, a second round with a new mark compares their rows. Its result applies to that later entry.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from raftcluster.verification.report import (
 from raftcluster.verification.table_checker import MARK_BYTES, MARK_SECONDS, TableChecker
 
 VERIFY_ARM_SECONDS: Final = 10.0
-"""A member that is not ready for the mark within this time is left out of the verification."""
+"""Timeout for a member to become ready for the mark, after which it is left out of the verification."""
 VERIFY_RANGES: Final = 32
-"""This many ranges that differ are compared row by row."""
+"""Maximum number of mismatched ranges that are compared row by row."""
 
 
 STEP_SECONDS: Final = 1.0
@@ -43,7 +43,7 @@ PROPOSE_SECONDS: Final = 10.0
 
 
 class Verifier:
-    """Leads a verification, and answers those of other members. Any thread may use it."""
+    """Coordinates verifications, and answers those of other members. May be used from any thread."""
 
     def __init__(
         self,
@@ -56,8 +56,8 @@ class Verifier:
         """Prepare the verifier.
 
         Args:
-            members: It returns the id of each member, by the member's name.
-            propose: It is called as `propose(mark, seconds)`, proposes the mark's entry and waits until it is applied.
+            members: Returns the id of each member, by member name.
+            propose: Called as `propose(mark, seconds)`. Proposes the mark's entry and waits until it is applied.
         """
         self._node_id = node_id
         self._checker = checker
@@ -66,9 +66,10 @@ class Verifier:
         self._propose = propose
 
     def steps(self, seconds: float) -> Iterator[str | VerificationReport]:
-        """Yield progress texts, at least one a second, then the report. Close the iterator to stop.
+        """Run a verification. Yield progress messages, at least one per second, and then the report.
 
-        The report names members that do not answer, and the reason. Raises `Unavailable` without a quorum.
+        Close the iterator to stop early. The report names the members that did not answer, and why. Raises
+        `Unavailable` if there is no quorum.
         """
         members = self._members()
         end = time.monotonic() + seconds
@@ -91,7 +92,7 @@ class Verifier:
         yield VerificationReport(index, nodes, tables, rows, len(ranges) - len(wanted))
 
     def serve(self, stream: MessageStream) -> None:
-        """Answer another member. This blocks the thread of the stream."""
+        """Answer another member's verification request. This blocks the stream's thread."""
         match stream.receive(limits.HANDSHAKE_SECONDS):
             case {"mark": bytes(mark), "wanted": wanted} if len(mark) == MARK_BYTES:
                 with closing(self._checker.check(mark, _wanted(wanted))) as frames:
@@ -110,7 +111,7 @@ class Verifier:
         wanted: Sequence[KeyRange] | None,
         on_stream: Callable[[MessageStream], None],
     ) -> Generator[Value, None, None]:
-        """Yield the frames of a member's answer. `on_stream` is given the connection, if it is another member."""
+        """Yield the frames of a member's answer. For a remote member, `on_stream` is called with the connection."""
         if node_id == self._node_id:
             yield from self._checker.check(mark, wanted)
             return
@@ -124,11 +125,11 @@ class Verifier:
             stream.close()
 
     def propose(self, mark: bytes, end: float) -> None:
-        """Commit the mark's entry and apply it here. Raises `Unavailable`."""
+        """Commit the mark's entry and wait until this node has applied it. Raises `Unavailable`."""
         try:
             self._propose(mark, max(0.0, min(PROPOSE_SECONDS, end - time.monotonic())))
         except Rejected:
-            pass  # the cluster is being destroyed and rejects all commands, but the entry is in every log
+            pass  # The cluster is being destroyed and rejects all commands, but the entry is in every log.
         except OutcomeUnknown as error:
             raise Unavailable(
                 "no quorum agreed on an entry to compare at",
@@ -138,7 +139,7 @@ class Verifier:
 
 
 class _Round:
-    """One request to all members."""
+    """One round of a verification: a request to all members, and their answers."""
 
     def __init__(
         self, verifier: Verifier, members: Mapping[str, str], wanted: Sequence[KeyRange] | None, end: float
@@ -155,12 +156,12 @@ class _Round:
         self._advanced_at = time.monotonic()
         self._partial = {name: Answer() for name in members}
         self.answers: dict[str, Answer] = {}
-        """Complete answers by the member's name."""
+        """Complete answers, by member name."""
         self.silent: dict[str, str] = {}
-        """The reason why there is no answer, by the member's name."""
+        """Why each member without an answer has none, by member name."""
 
     def run(self) -> Iterator[str]:
-        """Yield progress texts, until all members have answered, the time is over, or no answer advances any more."""
+        """Yield progress messages until all members have answered, the deadline passes, or all answers have stalled."""
         try:
             fan_out.start_questions("raftcluster-verify", self._read, self._members)
             arm_end = min(self._end, time.monotonic() + VERIFY_ARM_SECONDS)
@@ -204,7 +205,7 @@ class _Round:
             self._finish(name, f"its answer is malformed: {error!r}")
 
     def _finish(self, name: str, reason: str) -> None:
-        """Record the answer, or the reason why there is none, unless that has been done."""
+        """Record a member's answer, or the reason why there is none, unless one is already recorded."""
         with self._changed:
             if name not in self.answers and name not in self.silent:
                 if reason:
