@@ -1,13 +1,13 @@
-"""The optional C extension, which speeds up the loops over checks. Raft, its log and the links have no part in it.
+"""The optional C extension, which speeds up the inner loops over checks. It is not used for Raft, its log or the links.
 
-A function or class that is marked `@kernel` is a *component*. It has a version of the same name in Cython, in the
-`.pxi` file beside its module. A component takes and returns bytes and plain values, and gets its constants as
-arguments. It may decline an unusual case before it has changed anything; its caller then takes the general way. So
-nodes with and without the extension have equal tables, and can share a cluster. `tests/native/` runs the two versions
-side by side.
+A function or class decorated with `@kernel` is a *component*. It has a Cython version of the same name, in the `.pxi`
+file next to its module. A component takes and returns bytes and plain values, and receives its constants as arguments.
+It may decline an unusual case before it has changed anything, and its caller then falls back to the general path. Nodes
+with and without the extension therefore have identical tables, and can be in the same cluster. `tests/native/` runs the
+two versions side by side.
 
-Without a compiler, the package is installed without the extension. `RAFTCLUSTER_EXTENSION=off` in the environment
-leaves it unused.
+Without a compiler, the package is installed without the extension. Setting `RAFTCLUSTER_EXTENSION=off` in the
+environment disables it.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def is_turned_off() -> bool:
-    """Return True if the environment asks to leave the extension unused."""
+    """Return True if the extension is disabled by the environment variable."""
     return to_switch(read_variable(VARIABLE)) is False
 
 
 def _load() -> tuple[Any, str]:
-    """Return the extension's module, or None if it is not used, and a string that says which and why."""
+    """Return the extension's module, or None if it is not used, together with a description of its state."""
     if is_turned_off():
         return None, f"off ({VARIABLE})"
     try:
@@ -46,9 +46,9 @@ def _load() -> tuple[Any, str]:
 
 _module, _state = _load()
 EXTENSION: Any = _module
-"""This is the extension's module, or None if it is not in use."""
+"""The extension's module, or None if it is not in use."""
 EXTENSION_STATE: str = _state
-"""This is "in use" if the C extension is in use, and otherwise a string that says why it is not."""
+"""The string "in use" if the C extension is in use, and otherwise the reason why it is not."""
 COST: Final = "checks take more processor time without it; install gcc and python3-dev, then raftcluster once more"
 
 

@@ -1,6 +1,6 @@
-"""The checksum of the extension's sources, by which a checkout notices an outdated build.
+"""A checksum of the extension's sources, with which a checkout detects an outdated build.
 
-setup.py runs this file, too.
+setup.py also runs this file.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ FOLDER = Path(__file__).resolve().parent
 
 
 def checksum(folder: Path = FOLDER) -> int:
-    """Return the checksum of the extension's sources. An installed package has no sources, and gives 0."""
+    """Return the checksum of the extension's sources, or 0 in an installed package, which has no sources."""
     main = folder / "extension.pyx"
     if not main.exists():
         return 0
