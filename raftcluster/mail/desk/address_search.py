@@ -20,7 +20,7 @@ _LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?>(?:\
 
 
 class AddressSearch(Selection):
-    """Selects the records whose sender or recipient contains each word of a search string.
+    """Selects the records in which every word of a search string occurs, each in either the sender or the recipient.
 
     `raftcluster.mail.address_matching` defines the forms of an address in which a word is looked for.
     """

@@ -268,7 +268,10 @@ def _typed_address(text: str) -> str:
 
 
 def _is_too_short(text: str) -> bool:
-    """Return whether `text` is so short that nearly every address matches. A single CJK character can be a name."""
+    """Return whether `text` is so short that nearly every address matches.
+
+    Chinese, Japanese and Korean text is never too short, because a single character can be a name.
+    """
     characters = "".join(words_of(text))
     return len(characters) < 3 and "W" not in map(unicodedata.east_asian_width, characters)
 

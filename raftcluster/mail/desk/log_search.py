@@ -60,7 +60,7 @@ class LogSearch:
         entries = list[MailLogEntry]()
         keys = set[bytes]()
         size = 0
-        since = 0.0 if stop == END else time.time()  # Final if there is nothing left to read.
+        since = 0.0 if stop == END else time.time()  # Returned as is if nothing is left to read.
         for begin, block in blocks_before(self._maillog.folder, stop):
             with self._duty_cycle.step():
                 for offset, line in search.candidate_lines(block):

@@ -30,7 +30,7 @@ from raftcluster.mail.maillog.waits import envelope_of
 DESK_SEARCHES: Final = 16
 """Maximum number of unfinished searches that a node keeps. A dropped search rereads the logs when it continues."""
 DESK_ENTRIES: Final = 10_000
-"""Maximum number of log entries that a search keeps, and also of records of mail that has passed."""
+"""Maximum number of log entries that a search keeps. The same limit applies to records of mail that has passed."""
 DESK_LATE_ROUNDS: Final = 2
 """Number of consecutive late answers after which a search continues without a member's log."""
 

@@ -139,7 +139,10 @@ class WaitingMail:
         raise Declined("This mail is no longer waiting. Search again.")
 
     def _is_listed(self, triplet: Triplet) -> bool:
-        """Return True if a list entry enforces the wait for any client in the network. Records lack the client."""
+        """Return True if a list entry enforces the wait for any client in the triplet's network.
+
+        A record stores only the network, not the client's address.
+        """
         client = printable(triplet.network).partition("/")[0]
         with suppress(Rejected):  # One imported record with another kind of network must not abort a search.
             if self._greylist.lists.index().has_listed_part(printable(triplet.network)):

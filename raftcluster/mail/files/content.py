@@ -25,7 +25,10 @@ _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,99}}\.(?:table|txt|{'|'.join(
 
 
 def is_name(name: str) -> bool:
-    """Return whether `name` is a valid shared file name. Paths are not, nor are indexes, which Postfix would trust."""
+    """Return whether `name` is a valid name for a shared file.
+
+    Paths are invalid, and so are the names of index files, whose content Postfix would trust.
+    """
     return bool(_NAME.fullmatch(name))
 
 

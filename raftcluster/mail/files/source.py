@@ -18,7 +18,10 @@ from raftcluster.mail.files.content import clean
 from raftcluster.mail.files.entries import count_entries, find_doubts, read_keys, without_duplicates
 
 VANISHING_KEYS: Final = 3
-"""Minimum number of lost keys that is suspicious. Replacing fewer is an ordinary edit, even if a table has no more."""
+"""Minimum number of lost keys that makes a change suspicious.
+
+Replacing fewer keys is an ordinary edit, even if they are all the keys that the table has.
+"""
 
 _REPLACEMENT: Final = "\ufffd"
 _PCRE_PATTERN: Final = re.compile(r"(?:if\s+)?!?([^\w\s])(?:\\.|(?!\1)[^\\])*\1")

@@ -29,7 +29,7 @@ from raftcluster.storage.directory import sync_directory
 MAILLOG_LINE_BYTES: Final = 128 * KIB
 """Maximum length of a log line: enough for eight full-length values in which every character is escaped."""
 MAILLOG_SCAN_BYTES: Final = 4 * MIB
-"""Maximum number of bytes scanned for one page, for the case that most entries are older than requested."""
+"""Maximum number of bytes scanned for one page. It matters when most entries are older than the reader asked for."""
 
 assert 8 * 12 * MAILLOG_TEXT < MAILLOG_LINE_BYTES, "A line holds eight values with 12 bytes for each character."
 assert limits.MAILLOG_PAGE_BYTES + MAILLOG_LINE_BYTES < core_limits.FRAME_BYTES, "A page fits a frame."

@@ -32,7 +32,7 @@ def postfix_lines(use: PostfixUse, directory: str | os.PathLike[str] | None = No
 
     Returns:
         Lines for sh: commands and comments. The list is empty if nothing is missing. Reload Postfix after running them.
-            A feature that cannot be added safely gets no commands, but a comment that starts with `# For you to do`.
+        A feature that cannot be added safely gets no commands, but a comment that starts with `# For you to do`.
 
     Raises:
         Refusal: Postfix is missing or too old, its configuration cannot be read, or no missing feature can be added.

@@ -62,7 +62,11 @@ class Edits:
         self._heading = heading
 
     def note(self, text: str) -> None:
-        """Add a comment. Unprintable characters are escaped, since the text may come from a shared table."""
+        """Add a comment.
+
+        The text may come from a shared table, so unprintable characters are escaped to keep it from controlling the
+        terminal.
+        """
         comment = "# "
         for character in " ".join(text.split()):
             if character.isprintable():

@@ -284,7 +284,7 @@ class _Examiner:
             return error
 
     def _greet_policy_services(self) -> None:
-        """Probe each policy service that mail can reach. A check that several servers share is probed only once."""
+        """Probe each policy service that mail can reach, only once if several servers share the same policy check."""
         server_by_question = {}
         for server, restriction in self._restrictions_in_force():
             if restriction.name == policy_services.ASK:

@@ -78,7 +78,10 @@ class PostfixExtension(Extension):
         return self._policy.server is not None or self._quarantine.held_mail is not None
 
     def _has_started(self) -> bool:
-        """Return True in a `Service` whose policy server is running or not wanted. It starts after the extensions."""
+        """Return True in a `Service` whose policy server is running or not wanted.
+
+        The policy server starts after the extensions.
+        """
         settings = self._policy.settings
         return settings is not None and (settings.address is None or self._policy.server is not None)
 

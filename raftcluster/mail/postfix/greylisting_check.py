@@ -21,7 +21,7 @@ from raftcluster.mail.restriction_names import is_action
 
 
 def check(configuration: Configuration, policy: str) -> Iterator[Finding]:
-    """Yield findings that keep Postfix from querying the policy server at `policy`, or harm mail when it does."""
+    """Yield findings for settings that keep Postfix from querying the server at `policy`, or harm mail when it does."""
     for setting in port_clashes.settings_at(configuration, policy):
         problem = f"This needs the policy server's address {policy} for another program, so mail stalls."
         remedy = f"Give the node a free port with --policy, name that port in {ASK}, and restart the other program."
@@ -107,7 +107,7 @@ def _check_own_mail(
 
 
 def _check_question(configuration: Configuration, server: MasterService, question: Restriction) -> Iterator[Finding]:
-    """Yield a finding if smtpd cannot reach the policy server, or defers all mail while the server is down."""
+    """Yield a finding if smtpd cannot reach the policy server, or defers all mail while it gets no answer."""
     asked = address(question.argument)
     action = policy_services.default_action(configuration, server, question)
     remedy = f"Write it as `{ASK} {{ {asked}, timeout=5s, default_action=DUNNO }}`."

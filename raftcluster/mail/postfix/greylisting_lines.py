@@ -56,7 +56,7 @@ class _Place(NamedTuple):
     offset: int
     """Offset in the setting's text at which the policy check is inserted. It may be the end of the text."""
     guards: tuple[str, ...]
-    """Restrictions inserted before the policy check, to divert the mail that must not be greylisted."""
+    """Restrictions inserted before the policy check, so that mail which must not be greylisted does not reach it."""
 
 
 def add_lines(edits: Edits, configuration: Configuration, policy: str, restriction: str | None) -> None:
@@ -202,9 +202,10 @@ def _earliest_ending(configuration: Configuration, items: Sequence[Restriction])
 def _remark_on_tables(
     edits: Edits, configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]
 ) -> None:
-    """Add remarks on recipient tables for which only the administrator knows if they list exceptions or everyone.
+    """Add remarks on recipient tables that may list either a few exceptions or every mailbox.
 
-    `before` contains the restrictions that precede the policy check in its list.
+    Only the administrator knows which is the case. `before` contains the restrictions that precede the policy check in
+    its list.
     """
     for restriction in before:
         if restriction.name.startswith("check_recipient_") and relaying.may_permit(restriction):

@@ -68,7 +68,10 @@ def _without_indents(text: str) -> str:
 
 
 def _replace(edits: Edits, configuration: Configuration, port: str, restriction: str, notes: list[str]) -> bool:
-    """Replace each policy check for `port`, adding notes for those that need manual edits. Return True if any exist."""
+    """Replace each policy check that queries `port`, and add notes for those that need manual edits.
+
+    Return True if any policy check queries `port`.
+    """
     spans_by_setting: dict[str, set[tuple[int, int]]] = {}
     manual_places: set[str] = set()
     for server in (None, *paths.servers(configuration)):  # None stands for main.cf without any overrides.

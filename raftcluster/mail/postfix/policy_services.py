@@ -1,8 +1,8 @@
 """Finds the policy services that a site queries, and whether the node's policy server is among them.
 
-A *policy check* (`question` in the code) is a `check_policy_service` restriction. Its argument is an address, or `{
-ADDRESS, NAME=VALUE, ... }` with attributes. Throughout, `asked` is an address as configured in Postfix, and `policy` is
-the address on which the node listens.
+A *policy check* (`question` in the code) is a `check_policy_service` restriction. Its argument is either a plain
+address or an address with attributes: `{ ADDRESS, NAME=VALUE, ... }`. Throughout, `asked` is an address as configured
+in Postfix, and `policy` is the address on which the node listens.
 """
 
 from __future__ import annotations

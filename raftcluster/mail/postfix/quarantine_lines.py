@@ -54,7 +54,10 @@ _RELEASE_PORT_OVERRIDES: Final = {
     "smtpd_tls_security_level": "none",
     "message_size_limit": "0",
 }
-"""Overrides for the release port. Its mail was already accepted, so it must not reject or change it. Local use only."""
+"""Overrides for the release port.
+
+Released mail was already accepted once, so the port must neither reject nor change it. Only this host may use the port.
+"""
 _RELEASE_PORT_OVERRIDES_IF_SET: Final = {
     "smtpd_proxy_filter": "",
     "smtpd_milter_maps": "",
@@ -68,7 +71,7 @@ _RELEASE_PORT_OVERRIDES_IF_SET: Final = {
 }
 """Overrides for settings that could keep the node from releasing mail. Applied only if the site has these settings."""
 _MARK_HEADER: Final = re.compile(r"x-spam(?!-(?!flag))", re.IGNORECASE)
-"""Matches X-Spam in a rule's pattern. Of the names that continue with a hyphen, only X-Spam-Flag counts."""
+"""Matches X-Spam and X-Spam-Flag in a rule's pattern, but not other names with a hyphen, such as X-Spam-Level."""
 _DECIDING_ACTION: Final = re.compile(r"reject|discard|redirect|hold", re.IGNORECASE)
 """Matches the actions of header_checks(5) that decide the fate of a mail."""
 
@@ -218,7 +221,10 @@ def _withdraw_rule(edits: Edits, cleanup: MasterService | None) -> None:
 
 
 def _check_no_rival_rule(configuration: Configuration, cleanup: MasterService | None, parameter: str) -> None:
-    """Raise `Refusal` if the site already has a rule for marked mail. Only the first matching rule applies."""
+    """Raise `Refusal` if the site already has a rule that decides the fate of marked mail.
+
+    Postfix applies only the first rule that matches a header.
+    """
     for table in split_list(configuration.value(parameter, cleanup)):
         for key, action in read_entries(table) or ():
             if _MARK_HEADER.search(key) and _DECIDING_ACTION.match(action):

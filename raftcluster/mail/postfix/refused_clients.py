@@ -32,7 +32,7 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> l
 
 
 def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
-    """Yield a remark for each kind of refused client that the site may or may not want to relay."""
+    """Yield a remark for each kind of refused client, where it is unclear whether the site intends to refuse it."""
     for server in paths.servers(configuration):
         if check(configuration, server, policy):
             continue

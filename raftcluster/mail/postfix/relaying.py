@@ -50,7 +50,10 @@ _NON_ACCEPT_ACTION: Final = re.compile(
     r"$|(?:reject|defer|defer_if_\w+|dunno|bcc|discard|filter|hold|info|prepend|redirect|warn)\b|[45]\d\d\s",
     re.IGNORECASE,
 )
-"""Matches actions that definitely permit no mail. One that matches neither pattern, such as a class, may do so."""
+"""Matches the access table actions that definitely permit no mail.
+
+An action that matches neither this nor `_ACCEPT_ACTION`, such as a restriction class, may permit mail.
+"""
 _NON_REFUSING_ACTION: Final = re.compile(r"(?:ok|dunno|bcc|filter|hold|info|prepend|redirect|warn)\b", re.IGNORECASE)
 _DOMAIN_PARAMETERS: Final = ("mydestination", "relay_domains", "virtual_mailbox_domains")
 _MAILBOX_PARAMETERS: Final = ("virtual_mailbox_maps", "relay_recipient_maps")

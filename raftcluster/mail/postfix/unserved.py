@@ -33,7 +33,10 @@ def check_quarantine(configuration: Configuration) -> Iterator[Finding]:
 
 
 def check_policy(configuration: Configuration, policy: str | None) -> Iterator[Finding]:
-    """Yield findings for checks of a policy server that is not running, unless Postfix queries the one at `policy`."""
+    """Yield a finding for each policy check that queries a node's policy server which is not running.
+
+    Yields nothing if Postfix also queries this node's own server at `policy`.
+    """
     address_by_question = {}
     for server in paths.servers(configuration):
         for question in policy_services.questions(configuration, server):

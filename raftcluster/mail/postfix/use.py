@@ -30,7 +30,10 @@ class PostfixUse:
     policy: str | None = None
     """The address of the policy server: `inet:HOST:PORT`, `HOST:PORT` or `unix:PATH`."""
     restriction: str | None = None
-    """The restriction that queries the policy server, as the node prints it. By default, mail passes if it is down."""
+    """The restriction that queries the policy server, as the node prints it.
+
+    By default, mail passes while the policy server is down.
+    """
     quarantine: str | None = None
     """The `HOST:PORT` on which the node accepts marked mail."""
     release: str = RELEASE

@@ -35,7 +35,10 @@ class MessageFiles(RecordedFiles):
         self._folder = folder
 
     def open(self, host: Host, held_mail: HeldMail | None, census: Census) -> None:
-        """Bind to a node. `held_mail` is None if it runs without the quarantine. `restore` works without a node."""
+        """Bind this object to a node. `restore` also works without one.
+
+        `held_mail` is None if the node runs without the quarantine.
+        """
         self._host = host
         self._held_mail = held_mail
         self._census = census

@@ -104,7 +104,10 @@ class SmtpDelivery:
     def _declarations(
         self, smtp: smtplib.SMTP, envelope: Envelope, recipient: Recipient, message: bytes
     ) -> _Declarations:
-        """Return the extensions that the RFCs require for the message. Raises `DeliveryFailed` if one is missing."""
+        """Return the declarations that the RFCs require for the message.
+
+        Raises `DeliveryFailed` if the server does not offer a required extension.
+        """
         needs_utf8 = not (envelope.sender + recipient.address).isascii()
         if envelope.smtputf8:  # Clients also declare it for mail that any server can accept.
             needs_utf8 |= not header_of(message).isascii()
@@ -204,7 +207,10 @@ def _parameters(
 
 
 def _check_reply(wanted: int, code: int, text: bytes) -> str:
-    """Return the reply as a string. Raises `DeliveryFailed` if its first digit is not `wanted`'s (RFC 5321, 4.2)."""
+    """Return the server's reply as a string.
+
+    Raises `DeliveryFailed` unless `code` has the same first digit as `wanted` (RFC 5321, 4.2).
+    """
     reply = f"{code} {text.decode('utf-8', 'backslashreplace')}"
     if code // 100 != wanted // 100:
         kind = DeliveryDeferred if code // 100 == 4 else DeliveryFailed

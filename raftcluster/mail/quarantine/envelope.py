@@ -19,7 +19,10 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.quarantine import limits
 
 QUARANTINE_ADDRESS_BYTES: Final = 1_024
-"""Maximum length of an address. RFC 5321 (4.5.3.1.3) requires 256 bytes; anything above ours fits no SMTP command."""
+"""Maximum length of an address.
+
+RFC 5321 (4.5.3.1.3) requires support for 256 bytes. An address longer than our limit would not fit in an SMTP command.
+"""
 QUARANTINE_ORCPT: Final = 500
 """Maximum length of the ORCPT parameter, in characters (RFC 3461, 4.2)."""
 QUARANTINE_ENVID: Final = 100

@@ -97,7 +97,7 @@ class QuarantineExtension(Extension, Perishable):
         self._message_files.open(context.host, self.held_mail, self.census)
 
     def _open_held_mail(self, context: NodeContext, holding: HoldingSettings) -> HeldMail:
-        from raftcluster.mail.quarantine.held_mail import HeldMail  # It imports the slow smtplib.
+        from raftcluster.mail.quarantine.held_mail import HeldMail  # smtplib is slow to import.
 
         return HeldMail(
             context.host,

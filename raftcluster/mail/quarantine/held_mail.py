@@ -106,7 +106,11 @@ class HeldMail:
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
-        """Background threads. Closed in reverse order, so that `copies` aborts streams that the search may block on."""
+        """The background threads.
+
+        They are closed in reverse order, so that `copies` first aborts the streams on which `OnlyCopies` may be
+        waiting.
+        """
 
     def close(self) -> None:
         """Stop receiving. Idempotent."""

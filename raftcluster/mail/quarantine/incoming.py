@@ -138,7 +138,7 @@ class IncomingMessage:
 
     @property
     def is_dropped(self) -> bool:
-        """Whether the buffer was dropped, as when the message exceeded its own limit, the total limit or the disk's."""
+        """Whether the message was dropped for exceeding its own size limit, the total limit, or the disk's capacity."""
         return self._buffer.closed
 
     def append(self, part: bytes) -> None:

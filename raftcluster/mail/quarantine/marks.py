@@ -1,7 +1,8 @@
 """Spam marks, the header fields by which filters flag a message, and their renaming on release.
 
-Sieve rules and mail clients file a marked message in Junk. `X-Spam: Yes` is therefore released as `X-Released-Spam:
-Yes`, which no such rule matches, but which still shows the filter's verdict. No other byte of the message changes.
+Sieve rules and mail clients file a marked message in Junk. On release, `X-Spam: Yes` is therefore renamed to
+`X-Released-Spam: Yes`, which no such rule matches, but which still shows the filter's verdict. No other byte of the
+message changes.
 
 A field that a DKIM or ARC signature covers keeps its name, because renaming it would break the signature. A signature
 that lists a name n times covers the last n fields of that name in the header (RFC 6376, 5.4.2).

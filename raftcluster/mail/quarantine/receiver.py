@@ -314,7 +314,7 @@ def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> st
 
 
 def _refusal(code: str, text: str) -> str:
-    """Log why a message is permanently rejected, and return a generic reply, because a bounce would quote it."""
+    """Log why a message is permanently rejected, and return a generic reply, because bounces quote the reply."""
     log.warning("%s", _not_held(code, text))
     return f"{code} {'message too large' if code.startswith('552') else 'invalid address'}"
 

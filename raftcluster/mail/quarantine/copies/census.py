@@ -33,7 +33,7 @@ _PAGE_FILE_BYTES: Final = 256 * MIB
 _ROWS: Final = 200
 """Number of records per read on the tick thread."""
 READING_SECONDS: Final = 15.0
-"""Time for reading files before a member is removed. After that, hosts only report whether the other files exist."""
+"""How long the hosts read their files before a member is removed. For the rest, they only report which ones exist."""
 
 _States = Mapping[str, Sequence[FileState] | None]
 """The state of each message's file, by host name. None for a host that did not answer."""
@@ -50,7 +50,7 @@ class CensusPage(NamedTuple):
     unknown: list[str]
     """Ids of the messages with no intact copy found, although a member that did not answer may have one."""
     hosts: dict[str, dict[str, int]]
-    """Number of files in each `FileState`, by name of each host that runs the quarantine and answered."""
+    """Number of files in each `FileState`, by host name, for the hosts that run the quarantine and answered."""
     damaged: dict[str, list[str]]
     """Ids of the damaged files, by host name."""
     silent: list[str]
@@ -97,7 +97,7 @@ class Census:
         )
 
     def of_message(self, ident: str) -> dict[str, str] | None:
-        """Return a message's `FileState`, or "no answer", by name of each host that may have it.
+        """Return a message's `FileState`, or "no answer", for each host that may have it, by host name.
 
         Returns None for a message that an embedding application stores. Raises `UnknownMessage`.
         """
@@ -125,7 +125,7 @@ class Census:
                 with suppress(RaftclusterError):
                     contents = self._lacking(host, contents, is_reading)
             number += len(contents)
-            with suppress(RaftclusterError):  # If it does not answer, assume it has all that the others lack.
+            with suppress(RaftclusterError):  # If `node_id` does not answer, assume it has all that the others lack.
                 number -= len(self._lacking(node_id, contents, is_reading))
             if not after:
                 return number

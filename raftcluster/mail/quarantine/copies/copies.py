@@ -67,7 +67,7 @@ _GATHER_SECONDS: Final = 0.1
 _TURN_SECONDS: Final = 1.0
 """Time budget per round for deleting, and again for fetching, so that neither delays new messages."""
 _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
-"""Number of records for which the survey interval grows by another base interval, to bound the load."""
+"""To bound the load, the survey interval grows by one base interval for each multiple of this record count."""
 _SURVEYED_AT_ONCE: Final = 1_000
 """Number of records that a survey processes between pauses."""
 _CHECKSUMS: Final = "checksums"
@@ -362,7 +362,10 @@ class Copies(Background):
             self._newly_wanted = list(ages)
 
     def _count(self) -> None:
-        """Find all messages missing at startup. Needs current tables: a wiped host's are empty until it catches up."""
+        """Find all messages that this host lacks at startup.
+
+        This requires current tables, because the tables of a wiped host are empty until it catches up.
+        """
         try:
             self._host.query(
                 NAME, lambda tables, now: None, consistency="linearizable", deadline=QUARANTINE_RETRY_SECONDS
@@ -440,7 +443,10 @@ class Copies(Background):
             self._saved_damage = damage
 
     def _forget_settled(self) -> None:
-        """Drop backlog entries settled by other means, so the alarm clears soon. Reads a sample; surveys read all."""
+        """Drop backlog entries whose messages arrived by another route, so that the alarm clears soon.
+
+        This checks only a sample of the backlog. A survey checks the rest.
+        """
         for ids in self._backlog.batches(_ROWS):
             if not any(map(self._store.has_noted, ids)) or len(self._still_lacking(ids)) == len(ids):
                 return

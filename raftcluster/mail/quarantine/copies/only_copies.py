@@ -36,7 +36,7 @@ _HAND_OVER_PAUSE_SECONDS: Final = 0.1
 _ASKED_AT_ONCE: Final = 1_000
 """Maximum number of messages per request. If there are more, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
-"""Number of uncopied messages for which the pause between queries about them grows by another search interval."""
+"""The pause between queries about messages without a copy grows by one search interval per multiple of this count."""
 
 
 class OnlyCopies(Background):

@@ -73,9 +73,9 @@ class Sweeper:
         self._gone.add(filter(self._store.has_noted, ids))
 
     def note_discarded(self, unrecorded: IdSet) -> None:
-        """Schedule the `unrecorded` files for deletion that the audit trail shows as discarded.
+        """Schedule the deletion of those `unrecorded` files that the audit trail shows as discarded.
 
-        This catches discards made while this host was down. Raises `Unavailable` and storage errors.
+        This catches, for example, discards made while this host was down. Raises `Unavailable` and storage errors.
         """
         after = 0
         while unrecorded and (acts := self._host.query(NAME, partial(_read_acts, after))):

@@ -16,7 +16,10 @@ from raftcluster.mail.quarantine.search.matching import Terms
 
 _NAME: Final = "index.sqlite"
 _VERSION: Final = 2
-"""Schema version. Increment it when the table or the derivation of its text changes; each host then rebuilds."""
+"""Schema version of the index.
+
+Increment it when the table changes, or the way its text is derived. Each host then rebuilds its index.
+"""
 _SCHEMA: Final = f"""
     BEGIN;
     CREATE TABLE entries (
