@@ -26,7 +26,10 @@ class MailExtensions:
         holding: HoldingSettings | None = None,
         files: str | os.PathLike[str] | None = None,
     ) -> None:
-        """Create the extensions from the settings of `Node.open`. Work on a stopped node's directory needs none."""
+        """Create the extensions. The arguments are settings of `Node.open`.
+
+        They can all be omitted when working on the directory of a stopped node.
+        """
         self.maillog = MailLogExtension()
         self.greylist = GreylistExtension(nameservers, lambda: self.maillog.maillog)
         self.policy = PolicyExtension(self.greylist)

@@ -172,7 +172,7 @@ class GreylistExtension(Extension, Rewindable):
         return warnings
 
     def alarms(self) -> Mapping[str, str]:
-        # Read the settings inside a query, so that a busy tick thread gets the same timeout as from the alarm monitor.
+        # Read the settings inside a query, so that the alarm monitor's timeout applies if the tick thread is busy.
         settings = self._node.query(NAME, lambda *_: self.greylist.settings(), deadline=limits.ALARM_SAMPLE_SECONDS)
         alarms = {"training": TRAINING} if settings.training else {}
         return alarms if self._node.is_arbiter else alarms | self.greylist.troubles()

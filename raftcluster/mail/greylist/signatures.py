@@ -1,7 +1,7 @@
 """Signatures of the greylist methods that other processes call.
 
 A worker imports these instead of the real methods, which would load everything that a node needs to decide about mail.
-A test compares them with the node's methods.
+tests/server/test_call_tables.py checks that they match the signatures of the node's methods.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ class Verdict:
     decide, the reason is the code of the error that prevented a decision.
     """
     seconds_left: int = 0
-    """The remaining wait in seconds, rounded up. It is 0 if the mail passes, unless only because of `training`."""
+    """The remaining wait in seconds, rounded up. It is 0 if the mail passes, except when `training` is true."""
     delayed_seconds: int = 0
     """The seconds since the first attempt if the triplet is passing for the first time, and 0 otherwise."""
     header: str | None = None

@@ -59,7 +59,8 @@ class DnsChecks:
                         instance = hash(mail.instance)
                         is_open = mail.spf_pass or instance in newer or instance in older
                         findings = _SPF_OPEN if is_open else cached[1](mail.client, mail.client_name, spf)
-            except (OSError, ValueError, TypeError, AttributeError):  # The client has a zone, or a field is mistyped.
+            # The client has a zone, or a field's type is wrong.
+            except (OSError, ValueError, TypeError, AttributeError):
                 findings = _SPF_OPEN
             found.append(findings)
         return found

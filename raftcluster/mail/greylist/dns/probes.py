@@ -111,7 +111,7 @@ class Probes:
 
 
 async def _works(server: Server) -> bool:
-    """Return True if the server can resolve a nonexistent name within a check's DNS timeout.
+    """Return True if the server answers a query for a nonexistent name within a check's DNS timeout.
 
     The name is random, so that no cache has it, and it cannot be registered.
     """

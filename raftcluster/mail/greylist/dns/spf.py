@@ -237,7 +237,10 @@ async def ranges(resolver: Resolver, domain: str) -> list[str]:
 
 
 async def _terms(resolver: Resolver, name: str) -> list[spftrace.Term]:
-    """Return the terms of a name's SPF record in evaluation order. Raises `Unavailable` if there is no valid one."""
+    """Return the terms of a name's SPF record in evaluation order.
+
+    Raises `Unavailable` if no name server answers, or if the name does not have exactly one valid SPF record.
+    """
     texts = await resolver.query(name, "TXT")
     if texts is None:
         raise Unavailable(f"no name server answered for {name}", subject=name)

@@ -107,7 +107,10 @@ class _Reader:
         self._content = content
 
     def take(self, count: int) -> bytes:
-        """Consume `count` bytes and return them, or empty bytes if they exceed a block, as no key or time does."""
+        """Consume `count` bytes and return them.
+
+        Return empty bytes if `count` exceeds `BLOCK_BYTES`, since no key or timestamp is that long.
+        """
         taken = b""
         for left in range(count, 0, -BLOCK_BYTES):
             if len(taken := self._content.read(min(left, BLOCK_BYTES))) < min(left, BLOCK_BYTES):

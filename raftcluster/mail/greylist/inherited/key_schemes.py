@@ -32,7 +32,10 @@ _ZBASE32: Final = b"ybndrfg8ejkmcpqxot1uwisza345h769"
 _PART_BYTES: Final = 256
 """Number of bytes of an address that patterns examine, which bounds their cost. SMTP allows no more."""
 _PATTERN_PARTS: Final = 100
-"""Maximum size of a recipient that is compiled into a pattern, which is slow. Each word adds 4 to its length."""
+"""Maximum size of a recipient that is turned into a regular expression, because compiling one is slow.
+
+The size is the recipient's length in bytes, plus 4 for each word.
+"""
 _NUMBER: Final = re.compile(rb"\b\d+\b")
 _TAG: Final = re.compile(rb"[0-9a-z]{10}")
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-f]+")
@@ -64,7 +67,7 @@ class KeyScheme(NamedTuple):
     network6: int
 
     def concerned(self, mails: Sequence[Mail]) -> Iterable[int]:
-        """Return the indexes of the mails for which `keys` may return any. Much cheaper than computing the keys."""
+        """Return the indexes of the mails that may have keys under this scheme. Much cheaper than calling `keys`."""
         if self.name != "postgrey":
             return range(len(mails))
         is_same = _SAME_IN_POSTGREY.fullmatch

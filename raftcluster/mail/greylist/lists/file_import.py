@@ -30,7 +30,10 @@ from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
 LIST_FILE_LINES: Final = 4 * limits.LIST_FILES_ENTRIES
 """Maximum number of lines in a list file, including comments and blank lines."""
 LIST_PART_BYTES: Final = 192 * KIB
-"""Size limit for a part of a list file, so that it fits in an operation. Only its last entry may exceed the limit."""
+"""Maximum target size of a part of a list file, so that the part fits in an operation.
+
+A part ends at the latest with the entry that takes it past this size.
+"""
 
 
 Lists = Any

@@ -54,7 +54,10 @@ Filed = dict[str, tuple[tuple[str, ...], ...]]
 
 
 def file_by_gram(expressions: Iterable[tuple[str, ...]]) -> Filed:
-    """Index each expression's `required_literals` by their rarest n-gram, so that `.com` and the like hit few."""
+    """Index each expression's `required_literals` by their rarest n-gram.
+
+    That way, a common n-gram such as `.com` leads to few expressions.
+    """
     grams = {literals: set().union(*map(grams_of, literals)) for literals in expressions}
     counts = Counter(chain.from_iterable(grams.values()))
     filed: Filed = {}

@@ -49,7 +49,10 @@ class ClockReading(NamedTuple):
 
     now: int
     certain: int
-    """A lower bound that holds even if the wall clock is wrong. Only rows that expired by then may be deleted."""
+    """A lower bound on the current time that holds even if the wall clock is wrong.
+
+    Only rows that have expired by this time may be deleted.
+    """
     is_guess: bool = False
     correction: Correction | None = None
     """If set, the node's records contain guessed times, and must be corrected before use."""

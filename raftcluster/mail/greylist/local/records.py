@@ -47,7 +47,7 @@ class Correction(NamedTuple):
     """Converts the times that this node guessed to cluster time. See `clock`."""
 
     since: int
-    """The earliest guessed time. Earlier times need no correction."""
+    """The earliest guessed time. All times from this one on are guesses, and earlier ones need no correction."""
     shift: int
     """Cluster time minus guessed time, in milliseconds."""
 

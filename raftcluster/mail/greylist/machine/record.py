@@ -1,8 +1,8 @@
 """The record of a triplet, and the merge (`join`) of two copies of it.
 
-A row (big-endian) consists of first, last, expires (8 bytes each), passed (1), n (1), n nodes with two counters each (8
-+ 4 + 4), and the packed triplet, which is absent under `privacy`. It is packed by hand because every node reads and
-writes one row per check, and msgpack takes eight times as long.
+A row (big-endian) consists of first, last, expires (8 bytes each), passed (1), n (1), n times a node label (8) with its
+two counters (4 each), and the packed triplet, which is absent under `privacy`. It is packed by hand because every node
+reads and writes one row per check, and msgpack takes eight times as long.
 
 `join` is commutative, associative and idempotent, so copies may be merged in any order and repeatedly.
 """

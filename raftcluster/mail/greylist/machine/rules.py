@@ -18,7 +18,8 @@ seen                               normal form                      why
 =================================  ===============================  ==========================================
 
 Addresses are bytes, and only ASCII letters are case-folded, so that every node and every Python version computes the
-same key. None of the tags above is removed from a recipient. Normalization is idempotent.
+same key. A recipient keeps its tags and numbers: it is only lowercased, and its domain loses any trailing dot.
+Normalization is idempotent.
 
 Every address has a normal form; otherwise a client could evade greylisting by sending one that has none. A control
 character is escaped, as in `\\x01`, and the middle of an overlong address is replaced by a hash.

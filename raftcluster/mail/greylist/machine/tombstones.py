@@ -201,7 +201,10 @@ def _forget_record(tables: Tables, key: bytes, row: bytes | None, time: int) -> 
 
 
 def _make_room(tables: Tables, kind: bytes, time: int) -> None:
-    """Reserve a slot for a tombstone of this kind. At the limit, delete expired ones first, or raise `Rejected`."""
+    """Reserve a slot for a tombstone of this kind.
+
+    At the limit, expired tombstones are deleted first. Raises `Rejected` if that frees no slot.
+    """
     held = list(_COUNTS.unpack(tables.get(STATE, _HELD) or bytes(_COUNTS.size)))
     at, most = (0, TRIPLETS_MAX) if kind == TRIPLET else (1, OTHERS_MAX)
     if held[at] >= most:

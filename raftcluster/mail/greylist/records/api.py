@@ -76,11 +76,11 @@ class Records:
         """Return one page of the records that have not expired, in the order of their keys, which are hashes.
 
         Args:
-            after: The `next` of the previous page. It is empty for the first page.
-            limit: The greatest number of records on the page, from 1 to 1,000.
+            after: The `next` of the previous page, or empty for the first page.
+            limit: The maximum number of records on the page, from 1 to 1,000.
             consistency: How current the records must be.
             look_at: End the page after scanning about this many records, even if it is not full or is empty. That
-                keeps each call short in a large greylist. By default the call goes on until the page is full.
+                keeps each call short in a large greylist. By default the call continues until the page is full.
             **named: Patterns, all of which a record must match: `client` (an address or a network), `sender`,
                 `sender_domain`, `recipient` and `recipient_domain`. Without any, all records are shown.
 
@@ -90,7 +90,7 @@ class Records:
 
         Raises:
             Rejected: `after`, `limit` or a pattern is invalid.
-            Unavailable: The node cannot give this consistency in time.
+            Unavailable: The node cannot provide this consistency in time.
         """
         if not 0 < to_count(limit, "limit") <= limits.SCAN_ROWS:
             raise Rejected(f"a page has 1 to {limits.SCAN_ROWS} records, not {limit}", subject="limit")

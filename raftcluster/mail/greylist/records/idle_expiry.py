@@ -20,7 +20,7 @@ ENTRY_INTERVAL_MS: Final = pace.LONGEST_STEP_MS // 2
 
 
 class IdleExpiry(Background):
-    """Background task on each node that proposes commands while expiry is overdue, until it has caught up."""
+    """Background task on each node. Once expiry is overdue, it proposes commands until expiry has caught up."""
 
     def __init__(self, host: Host, gate: FeatureGate) -> None:
         super().__init__("expiry", first_pause=POLL_INTERVAL, postpone_seconds=POLL_INTERVAL)

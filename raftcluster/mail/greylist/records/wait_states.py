@@ -45,7 +45,10 @@ def with_ended_wait(record: Record, time: int) -> Record:
 
 
 class WaitStates:
-    """Reports whether mail is still waiting, whichever host saw it. Thread-safe, but not for the tick thread."""
+    """Reports whether mail is still waiting, whichever host saw it.
+
+    May be called from any thread except the tick thread.
+    """
 
     def __init__(self, host: Host) -> None:
         self._host = host
