@@ -64,7 +64,7 @@ def init(
         listen: The address on which the node listens for other members, as `(host, port)` or `"host:port"`.
         advertise: The address at which the other members reach the node. Defaults to `listen` or, if that is a wildcard
             address, to the node's name with the same port.
-        lab: Accepted for compatibility, and stored with the cluster.
+        lab: Accepted for compatibility. It is only stored with the cluster.
         mail: If false, the cluster has none of the mail features. This cannot be changed later, and joining nodes learn
             it from the cluster.
         two_hosts: If true, the cluster is meant to have two voters. Its greylist then starts with the setting

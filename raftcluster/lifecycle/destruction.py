@@ -215,7 +215,7 @@ def start_teardown(work: Callable[[], None]) -> None:
 def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
     """Remove what is left of the node in a marked directory: its firewall table, mark, data, and the directory.
 
-    Idempotent.
+    Safe to retry after an interruption or an error.
 
     Raises:
         Refusal: The firewall table or a file cannot be removed. The rest is removed, and the directory stays marked.

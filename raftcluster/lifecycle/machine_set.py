@@ -61,7 +61,7 @@ class MachineSet:
         self.gated_features = sorted({feature for each in built_in for feature in each.features.additions})
         """The features that the core and the extensions support."""
         self.default_features = sorted({feature for each in built_in for feature in each.features.by_default})
-        """The subset of features that are enabled without a request."""
+        """The features of the core and the extensions that are enabled without a request."""
         self.embedded = [each.name for each in embedders]
         """The names of the application's machines, which run under `watch`."""
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]

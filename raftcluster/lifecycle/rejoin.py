@@ -184,7 +184,7 @@ def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> d
 
 
 def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying: Collection[str]) -> None:
-    """Raise any error that would block step 3 now, rather than after the member has been removed."""
+    """Check in advance for errors that would block step 3, by which time the member has already been removed."""
     if old.get("firewall"):
         Nft().ruleset()
     for entry in _member_data(directory.path, staying):

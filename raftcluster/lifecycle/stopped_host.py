@@ -168,7 +168,7 @@ def _hanging(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
     if not isinstance(error, NotRunning):  # The process answered, and may know what is blocking its node.
         cause += f": {error.message}"
     restart = launcher.restart(launcher.me)
-    if not launcher.has_service:  # systemd would kill a process that does not exit.
+    if not launcher.has_service:  # Without systemd, nothing kills a process that does not exit.
         holder = lock_holder(path) or "PID"
         restart = restart._replace(text=f"{restart.text}; if its process does not end, run kill -KILL {holder}")
     return simple_step("hangs", cause, restart)

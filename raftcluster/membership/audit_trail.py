@@ -1,8 +1,11 @@
 """Audit trail: who changed members and certificates, from where and why.
 
-The state machine stores the trail along with the changes. A decision is proposed as ["attributed", [author, origin,
-reason], [verb, ...]]. The inner command is applied as usual, and also leaves an audit entry. The individual steps of a
-generation are not wrapped in this way and leave no entry.
+The state machine stores the trail along with the changes. A decision is proposed as
+
+    ["attributed", [author, origin, reason], [verb, ...]]
+
+The inner command is applied as usual, and also leaves an audit entry. The individual steps of a generation are not
+wrapped in this way and leave no entry.
 
     audit    number (8 bytes, big-endian) -> `MembershipChange`; the newest `MAX_ENTRIES`
 """

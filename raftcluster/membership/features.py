@@ -95,7 +95,7 @@ def reportable(view: ClusterView, supported: Collection[str], by_default: Collec
         return any(migration.is_migration(name) and name not in view.enabled for name in names)
 
     # A member requests the pins feature only for a migration of its own. That keeps a downgrade to release 0.4 possible
-    # until the switch.
+    # until the migration takes effect.
     pins = {migration.PINS_FEATURE}
     requested = set(by_default)
     if not is_migrating(supported):
@@ -121,7 +121,8 @@ def listed(view: ClusterView) -> list[Feature]:
     for name in sorted(names):
         is_enabled = name in view.enabled
         if is_enabled and migration.is_migration(name):
-            # Later application versions have a migration's result instead, so no member lacks a finished migration.
+            # Later versions of the application contain a migration's result instead of the migration itself, so no
+            # member counts as lacking a finished migration.
             missing = []
         else:
             missing = [member.name for member in members if name not in view.reported.get(member.node_id, ())]

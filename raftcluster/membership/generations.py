@@ -16,7 +16,7 @@ The `genesis` command creates the first generation. Every later one goes through
 5. `retire` puts the generation in force and retires the previous one. A member that has not switched is *asleep* from
    then on. It reports `awake` if it has a certificate from that generation, and needs `return` if it has none.
 
-Members trust the new root before anyone presents it, so that they can link at every point of the rotation.
+The trust phase comes before the switch phase so that the members can link at every point of the rotation.
 
 Everything here runs inside `apply`, so it only validates and records what the nodes have done. `decisions` determines
 when a node proposes each command, and `machine` lists the rules. A command's handler receives the tables, the cluster

@@ -39,7 +39,7 @@ from raftcluster.transport.certificates import (
 from raftcluster.transport.ports import Identity, Peer, SubjectId
 
 UNNUMBERED: Final = 0
-"""Folder for the spare key of a joiner, observer or returning member, whose generation is not known yet."""
+"""Folder for the spare key, which has no generation yet. Used by joiners, observers and returning members."""
 _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.{1,8192}?-----END [A-Z ]{0,20}PRIVATE KEY-----", re.DOTALL
 )

@@ -42,7 +42,7 @@ class Manifest(TableRow):
     previous: bytes
     """Hash of the previous link. Empty in the first manifest."""
     voters: Mapping[str, bytes]
-    """The SHA-256 of each voter's public key in this generation, by node id and sorted by it."""
+    """The SHA-256 of each voter's public key in this generation. Keyed by node id, in sorted order."""
 
     @classmethod
     def read(cls, data: bytes) -> Self:
@@ -127,6 +127,6 @@ def _has_types(values: Value, kinds: tuple[type, ...]) -> bool:
 
 
 def _has_type(value: Value, kind: type) -> bool:
-    """Return True if `value` has type `kind`. Bools are rejected, as are negative ints, since all are counts."""
+    """Return True if `value` has type `kind`. A bool never matches, nor does a negative int, as ints are counts."""
     is_negative = isinstance(value, int) and value < 0
     return isinstance(value, kind) and not isinstance(value, bool) and not is_negative

@@ -143,11 +143,14 @@ class Reconciler(Background):
     ) -> None:
         """Configure `links` with the peers stored on disk. The reconciler must be created before the links start.
 
-        `hello` introduces this node on connections without a certificate. `on_removed` and `on_destroyed` are called on
-        the reconciler's thread until they succeed. Both must have the node stopped from another thread, and
-        `on_destroyed` must also have its data removed. `on_renamed` stores this node's new name. `sign` replaces the
-        child process that mints certificates. `prepare_report` is called before this node reports its features; if it
-        returns False, a later step retries.
+        Args:
+            hello: Introduces this node on connections without a certificate.
+            on_removed: Called on the reconciler's thread until it succeeds. It must arrange for another thread to stop
+                the node.
+            on_destroyed: Like `on_removed`, but the node's data must also be removed afterward.
+            on_renamed: Stores this node's new name.
+            sign: Replaces the child process that mints certificates.
+            prepare_report: Called before this node reports its features. If it returns False, a later step retries.
         """
         super().__init__(f"reconcile-{host.name}", close_seconds=CLOSE_TIMEOUT)
         self._host = host

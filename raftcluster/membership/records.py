@@ -66,7 +66,7 @@ class Member(TableRow):
     pins: Sequence[bytes]
     """Fingerprints of the keys with which the member may link. A member without any has no links.
 
-    While a generation is being rolled out, this lists the member's old key and, once it is minted, its new key.
+    During a rollout, this lists the member's old key and, once the new generation is minted, also its new key.
     """
     generation: int
     """The newest generation in which the member has a certificate, or 0 before its first."""

@@ -214,7 +214,11 @@ class RecoveryInquiry(Background):
             node_id: _RecoveredMember(*fields) for node_id, fields in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
         self.prevailing: dict[str, PrevailingHost] = {}
-        """Hosts that run a later recovery of this cluster or its original, by name. May be read from any thread."""
+        """The hosts that this node yields to, by name. May be read from any thread.
+
+        Each runs either a later recovery of the same former cluster, or the original from which this cluster was
+        recovered or restored.
+        """
         # For each host, the monotonic time since which it has claimed that the original cluster accepts changes.
         self._original_since: dict[str, float] = {}
         self._standings: dict[str, MemberStanding] = {}
@@ -306,7 +310,7 @@ class RecoveryInquiry(Background):
             has_quorum = quorum.has_quorum()
             away = view.away(quorum.voters)
             self._can_remove = has_quorum and not away
-            for member in away:  # Its partner accepts changes without a link, so query it immediately.
+            for member in away:  # The other voter can accept changes without a link, so it asks immediately.
                 self._due.setdefault(member.node_id, 0.0)
         self._links.describe({ACCEPTS_CHANGES: has_quorum and not self._reason_to_suspend()})
 

@@ -1,16 +1,17 @@
-"""Removal of a member: first its vote goes, then its links close, and a certificate generation without it follows.
+"""Removal of a member: it loses its vote, then its links, and finally a new certificate generation leaves it out.
 
-    `Members.remove`           checks that the others can decide without the member (`Quorum`) and lose nothing
-                               with it (`data_loss`), and proposes `leaving`
-    `decide`, on the leader    takes its vote with `RemoveVoter`; a leader that is removed transfers leadership first
-                               once that is committed: proposes `removed`
-    `removed`                  marks the member as removed: from this entry on no key of it is accepted
-    reconcilers                close its links; its own (`StopRemoved`) marks the directory and stops the node
-    `decisions.renewal_reason` the leader begins a generation, so that the member's certificate ends as well
+    `Members.remove`           checks that the others can commit without the member (`Quorum`) and that no data
+                               is lost with it (`data_loss`), and proposes `leaving`
+    `decide`, on the leader    removes its vote with `RemoveVoter` (a leader that is being removed transfers
+                               leadership first), and proposes `removed` once that is committed
+    `removed`                  marks the member as removed: from this entry on, none of its keys is accepted
+    reconcilers                close their links to it; its own reconciler marks the directory and stops the node
+                               (`StopRemoved`)
+    `decisions.renewal_reason` makes the leader start a generation, which also invalidates the member's certificate
 
-If the others are too few to endorse that generation without the member, `removed` begins it at once, the member
-endorses it, and is removed when the generation is switched to (`generations`). Its links stay until then, as commits
-may need them.
+If the other members are too few to endorse that generation without the member, `removed` starts the generation
+immediately. The member endorses it, and is removed when it enters the `switch` phase (see `generations`). The member's
+links stay up until then, because commits may need them.
 """
 
 from __future__ import annotations

@@ -169,7 +169,7 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
 
 
 def _check_no_generation(tables: ClusterTables) -> None:
-    """Raise `Rejected` while a generation is pending, because its manifest and whom it awaits depend on roles."""
+    """Raise `Rejected` while a generation is pending, since roles determine its manifest and who it waits for."""
     if (pending := tables.pending()) is not None:
         raise busy(pending)
 

@@ -33,7 +33,7 @@ from raftcluster.storage.directory import sync_directory
 BACKUP_LOOK_SECONDS: Final = 60.0
 """Interval for checking the schedule, since the wall clock may be changed. Also the retry delay after a failure."""
 BACKUP_HANG_SECONDS: Final = 120.0
-"""Time without progress after which a backup counts as hung. It may be waiting for a checkpoint or a slow sync."""
+"""Time without progress after which a backup counts as hung. Allows for a wait for a checkpoint or a slow sync."""
 
 
 log = logging.getLogger("raftcluster.backup")

@@ -62,7 +62,7 @@ class Mark:
             self._store(content)
 
     def note_roster(self) -> None:
-        """Write a mark without a cluster name. It blocks nothing, but tells `status` that a start will help."""
+        """Write a mark without a cluster name. It blocks nothing, but tells `status` to advise starting the node."""
         if self._read() is None:
             with suppress(RaftclusterError):  # `write` reports the error once there is a member to protect.
                 self._replace({"cluster": "", "directory": str(self._directory)})

@@ -343,7 +343,7 @@ class Admission:
         raise rejected("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
-        """Start the joiner's generation here if absent members would abort the one that `begin` starts.
+        """Start the joiner's generation here, if the one that `begin` would start would be aborted for absent members.
 
         Learners that are down are left out, and are readmitted when they start. If the joiner is a rejoining member,
         all members that are down are left out, because they may have to rejoin as well.

@@ -243,7 +243,10 @@ def _dial(
     hello: Mapping[str, Any],
     progress: Callable[[str], None],
 ) -> tuple[bytes, Stream]:
-    """Return the verified root of the host at `address`, which just `presented` one, and a connection that uses it."""
+    """Connect to the host at `address`, verifying it against its root. Return that root and the connection.
+
+    `presented` is the root that the host just showed. It must be the token's root or a proven successor.
+    """
     root = _proven_root(address, origin, presented, token, hello, progress)
     try:
         return root, dial_rooted(address, root, hello, origin=origin)
