@@ -114,7 +114,7 @@ def _after_damage(
     recover = launcher.while_stopped(me, "recover")
     is_unreadable = examination.has_lost_tables
     if Part.TRUST in faults:  # Without this file, the host does not know whether there are other members.
-        as_gone, restore = _go_on_without_data(me)
+        as_gone, restore = _alternatives_without_data(me)
         loss = Loss([], f"the changes that {me} lacks, if it lacks any")
         last_resort = restore if is_unreadable else Alternative(recover, [Condition("no-member")], loss)
         return Step("start-failed", cause, me, [_put_back(faults[Part.TRUST], me), as_gone, last_resort])
@@ -281,16 +281,16 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
     choices = (
         "name another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
     )
-    alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_go_on_without_data(me)]
+    alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_alternatives_without_data(me)]
     return Step("no-node", cause, me, alternatives)
 
 
 def _without_identity(damage: RaftclusterError, me: str) -> Step:
     """Return the step for a damaged node.json. Without that file, not even `rejoin` can use the directory."""
-    return Step("start-failed", damage.message, me, [_put_back(damage, me), *_go_on_without_data(me)])
+    return Step("start-failed", damage.message, me, [_put_back(damage, me), *_alternatives_without_data(me)])
 
 
-def _go_on_without_data(me: str) -> list[Alternative]:
+def _alternatives_without_data(me: str) -> list[Alternative]:
     """Return the alternatives for a former member that no longer knows anything about its cluster."""
     text = "follow raftcluster status there, which counts this host as lost for good and says what that loses"
     as_gone = Alternative([HostCommand("a running member", "look", text)], [Condition("gone", me)])

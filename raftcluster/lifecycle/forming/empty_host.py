@@ -126,7 +126,7 @@ class EmptyHost:
         self._pause = limits.FORMING_SECONDS
         self._logged = "", 0.0
         # Why this host can neither found nor join, regardless of what the others answer.
-        self._hindrance: Waiting | None = Waiting("it is starting")
+        self._blocker: Waiting | None = Waiting("it is starting")
         self._backoff = 0.0
         self._join_at = 0.0
         # Why the last join failed. The next attempt waits until `_join_at`.
@@ -185,15 +185,15 @@ class EmptyHost:
             try:
                 entry = self._roster.own_entry()
             except Refusal as error:
-                self._hindrance = Waiting(str(error), _FOR_NAME)
+                self._blocker = Waiting(str(error), _FOR_NAME)
             else:
                 if entry != (self._name, self._listen):
-                    self._hindrance = Waiting("its entry in the list has just changed")
+                    self._blocker = Waiting("its entry in the list has just changed")
                     return partial(self._take_entry, *entry)
-                self._hindrance = self._find_hindrance()
+                self._blocker = self._find_blocker()
             self._update_table()
-            if self._hindrance is not None:
-                self._wait({"this host": self._hindrance.text}, self._hindrance.public)
+            if self._blocker is not None:
+                self._wait({"this host": self._blocker.text}, self._blocker.public)
                 continue
             reasons: dict[str, str] = {}
             members: list[str] = []
@@ -220,7 +220,7 @@ class EmptyHost:
                 self._wait(reasons or {first: "it is first in the list, and founds the cluster"})
         return None
 
-    def _find_hindrance(self) -> Waiting | None:
+    def _find_blocker(self) -> Waiting | None:
         if reason := self._mark.reason_not_to_join():
             return Waiting(reason, "waiting for its volume")
         named = [] if self._roster.node else named_like_this_host(self._roster.hosts)
@@ -382,8 +382,8 @@ class EmptyHost:
             return FormingAnswer(WAIT, f"the cluster is to be {kinds} (give --no-mail to every host, or to none)")
         if not is_empty(self._path):
             return FormingAnswer(WAIT, "it has just got a node")
-        hindrance = self._hindrance
-        reason = self._reason_not_to_found() if hindrance is None else hindrance.text
+        blocker = self._blocker
+        reason = self._reason_not_to_found() if blocker is None else blocker.text
         return FormingAnswer(WAIT, reason) if reason else FormingAnswer(EMPTY, self._name)
 
     def _tombstone(self) -> str:

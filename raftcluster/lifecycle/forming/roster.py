@@ -232,7 +232,7 @@ def _secret(file: str) -> bytes:
     except OSError as error:
         if re.fullmatch(r"(?!/)[A-Za-z0-9+/=]{32,}", file):
             file = "(its name looks like the secret itself)"
-        remedy = _way_to_read(file) if isinstance(error, PermissionError) else _NEW_SECRET
+        remedy = _permission_remedy(file) if isinstance(error, PermissionError) else _NEW_SECRET
         raise Refusal(
             f"the secret file {file} cannot be read: {error.strerror}", subject="secret-file", remedy=remedy
         ) from None
@@ -249,7 +249,7 @@ def _secret(file: str) -> bytes:
     return secret
 
 
-def _way_to_read(file: str) -> str:
+def _permission_remedy(file: str) -> str:
     """Return advice on how to give this process read access to `file`."""
     try:
         group = grp.getgrgid(os.getegid()).gr_name
