@@ -148,7 +148,10 @@ class MemberLinks(Protocol):
     """This node's connections to the other members, which are identified by id."""
 
     def links(self) -> dict[str, LinkInfo]:
-        """Return the currently linked members. The `streams` key of each `hello` lists the stream kinds it serves."""
+        """Return the currently linked members.
+
+        The `streams` key of each `hello` lists the stream kinds that the member serves.
+        """
 
     def open_stream(self, peer: str, kind: str) -> Stream:
         """Open a stream to a member's `StreamService` of this kind. The caller closes it.
@@ -203,7 +206,10 @@ class Metric(NamedTuple):
     """The name without the prefix `raftcluster_`. A name ending in `_total` is a counter, any other a gauge."""
     help: str
     values: float | Mapping[Any, float | None] | None
-    """A number or, with `labels`, a mapping from label values (or tuples of them) to numbers. None is omitted."""
+    """A number or, with `labels`, a mapping from label values (or tuples of them) to numbers.
+
+    A value of None is omitted from the output.
+    """
     labels: Sequence[str] = ()
 
 
@@ -297,14 +303,17 @@ class RecordedFiles(ABC):
 
     @abstractmethod
     def copies(self, name: str) -> Iterator[BinaryIO]:
-        """Yield the open copies of a file one at a time, nearest first. The backup uses the first intact one.
+        """Open and yield the copies of a file one at a time, nearest first. The backup uses the first intact one.
 
         Each copy must be seekable. The caller closes it.
         """
 
     @abstractmethod
     def is_recorded(self, name: str) -> bool:
-        """Return True if the file still has its record. A missing file makes a backup incomplete only if it does."""
+        """Return True if the file still has its record.
+
+        A missing file makes a backup incomplete only if the file is still recorded.
+        """
 
     def count_expired(self, rows_of: Callable[[str], Iterable[tuple[bytes, bytes]]], time: int) -> int:
         """Return how many restored files have expired, so that `restore` can warn. The extension is not open.

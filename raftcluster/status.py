@@ -39,8 +39,8 @@ StepAction = Literal[
 class MemberRow(TypedDict):
     """A member as seen by one node.
 
-    `trails_by` is the number of log entries that the member lacks. Only the leader knows it, and the `clock_skew` of
-    other members.
+    `trails_by` is the number of log entries that the member lacks. Only the leader knows `trails_by`, and only the
+    leader knows the `clock_skew` of other members.
     """
 
     id: str
@@ -82,7 +82,7 @@ class CommandRow(TypedDict):
     host: str
     action: StepAction
     text: str
-    """What to do, in words. If there is a `command`, a remark on it, or empty."""
+    """What to do, in words. If `command` is set, this is only a remark on that command, and may be empty."""
     command: str
     """The shell command that performs the action. Empty if it must be done by hand."""
 
@@ -297,7 +297,7 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     mail: bool
     """False if the cluster was created without mail."""
     two_hosts: str
-    """In a cluster of two voters, advice on what can be done if one of them fails. Otherwise empty."""
+    """In a cluster of two voters, a note on what one host can still do if the other fails. Otherwise empty."""
     arbiters: list[str]
     """Names of the arbiters among this node and its linked peers."""
     preferred: NotRequired[list[str]]

@@ -87,7 +87,7 @@ class Config:
     Reads that accept `consistency` are as fresh as it specifies (see `Consistency`), and raise `Unavailable` if that is
     not possible. Other reads see what this node has applied.
 
-    The methods may be called from any thread, but they block, so not from a callback on the node's tick thread.
+    The methods are thread-safe. They block, so do not call them from a callback on the node's tick thread.
     """
 
     def __init__(

@@ -177,4 +177,7 @@ class RemoteConfig(ApiPart):
         self._check_types(changes, Preparation(self._client, None))
 
     def _check_types(self, changes: Sequence[Sequence[Value]], preparation: Preparation) -> None:
-        """Hook for `check_types`, which reads the current values through `preparation`. By default a no-op."""
+        """Implement `check_types`, reading the current values through `preparation`.
+
+        This base implementation does nothing. `WorkerConfig` overrides it.
+        """

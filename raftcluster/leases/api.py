@@ -35,7 +35,7 @@ class Leases:
         async with node.lease("nightly-scan", on_lost=lambda why: loop.call_soon_threadsafe(task.cancel)) as lease:
             await scan(fence=lease.token)
 
-    The methods may be called from any thread, but they block, so not from a callback on the node's tick thread.
+    The methods are thread-safe. They block, so do not call them from a callback on the node's tick thread.
     """
 
     def __init__(self, host: Host, lines: Lines | None = None) -> None:

@@ -3,8 +3,8 @@
 The holder measures time on its own CLOCK_BOOTTIME, which cannot be set and keeps running while the machine is
 suspended. It measures from just *before* it sent the request; the TTL starts later, at the time of the log entry.
 
-Cluster time runs at most 5 % fast (`limits.CLOCK_SLEW`), even across a leader change, so a TTL T cannot expire before T
-/ 1.05 has elapsed locally. The holder considers the lease valid until 0.9 T (`limits.LEASE_BELIEF`). Half of the
+Cluster time runs at most 5 % fast (`limits.CLOCK_SLEW`), even across a leader change, so a TTL T cannot expire before
+T / 1.05 has elapsed locally. The holder considers the lease valid until 0.9 T (`limits.LEASE_BELIEF`). Half of the
 remaining tenth covers the slew. The other half, at least 50 ms, is for `on_lost`.
 
 Three cases are not covered:

@@ -47,7 +47,7 @@ class Notifications:
     Any change may raise `Unavailable` if it was not made, `OutcomeUnknown` if it may have been made, and `Rejected` if
     it can never be made in this form. A read raises `Unavailable` if it cannot meet its `consistency`.
 
-    The methods may be called from any thread, but they block, so not from a callback on the node's tick thread.
+    The methods are thread-safe. They block, so do not call them from a callback on the node's tick thread.
     """
 
     def __init__(self, host: Host) -> None:

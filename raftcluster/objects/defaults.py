@@ -42,7 +42,8 @@ def constant_defaults(kind: Any) -> dict[str, Any]:
     found = {each.name: each.default for each in dataclasses.fields(kind) if each.default is not dataclasses.MISSING}
     for name, factory in _factories(kind).items():
         if _is_constant(factory, ()):
-            with suppress(Exception):  # The factory may be broken unnoticed if the field is always passed.
+            # If the application always passes this field, its factory may be broken without anyone having noticed.
+            with suppress(Exception):
                 found[name] = factory()
     return found
 

@@ -23,7 +23,7 @@ def twin_of(handle: object, name: str) -> Any:
 
 
 def has_twin(method: F) -> F:
-    """Mark a plain method as having an asyncio twin, so that a mistaken `acall` raises an error that names it."""
+    """Mark a plain method as having an asyncio twin, so that a mistaken `acall` raises an error naming the twin."""
     name = method.__name__
 
     def acall(*_: object, **__: object) -> NoReturn:

@@ -37,7 +37,11 @@ class Fault(NamedTuple):
     """A place where the new type does not faithfully read what the old type stored."""
 
     kind: Literal["unreadable", "dropped", "varying"]
-    """Respectively: a value cannot be decoded, a stored field is lost, or a new field has no constant default."""
+    """The kind of fault.
+
+    A value cannot be decoded ("unreadable"), a stored field is lost ("dropped"), or a new field has no constant default
+    ("varying").
+    """
     fields: tuple[str, ...] = ()
     """The path to the fault, as stored field names. Collections, dicts and unions add no name."""
 
