@@ -327,7 +327,10 @@ def files_below(folder: Path) -> list[Path]:
 
 
 def open_file(file: str | os.PathLike[str]) -> BinaryIO:
-    """Open a regular file for reading. Raises `OSError` on failure, or for a special file such as a blocking pipe."""
+    """Open a regular file for reading.
+
+    Raises `OSError` on failure, or for any other kind of file, such as a pipe, on which a read would block.
+    """
     descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     opened = open(descriptor, "rb")  # noqa: SIM115 - The caller closes it.
     if stat.S_ISREG(os.fstat(opened.fileno()).st_mode):

@@ -2,7 +2,7 @@
 
 An image is a snapshot of the store plus the changes that were not yet checkpointed when it was taken. The snapshot may
 be ahead of the store's reader by one unit that is durable but not yet released. This is harmless, because applying the
-same changes again is idempotent.
+same changes twice gives the same tables.
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ class Image:
             yield from self._table_chunks(table, (), changes[table])
 
     def to_snapshot(self, anchor: bytes) -> Snapshot:
-        """Convert the image into the snapshot that a checkpoint with this `anchor` would produce."""
+        """Return the snapshot that a checkpoint with this `anchor` would produce.
+
+        The snapshot takes over the image, so use the snapshot instead from then on.
+        """
         if self._snapshot is not None and self._snapshot.index > self.index:  # The leader's tables have just arrived.
             return self._snapshot
         return Snapshot(self.index, anchor, {}, self._snapshot_chunks())

@@ -210,7 +210,10 @@ class TableStore(Protocol):
         """
 
     def record_log_end(self) -> None:
-        """Queue a write that records only how much of this node's log is durable, which each unit also records."""
+        """Queue a write that records how much of this node's log is durable, as each unit does.
+
+        The rows and the anchor are unchanged.
+        """
 
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Write `unit` durably, then call `done(True)`.

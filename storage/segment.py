@@ -8,8 +8,9 @@ use.
               bytes (4); the payload, a msgpack array of records; a mark (1); all numbers big-endian
 
 Frames are numbered consecutively across segments, and a segment is named after the number of its first frame. That
-frame has a single record, the state of the log before the segment: `["segment", index of the first and of the last
-entry, term, vote, commit index]`. All other records are those of `ports.Record`.
+frame has a single record, the state of the log before the segment:
+`["segment", index of the first and of the last entry, term, vote, commit index]`. All other records are those of
+`ports.Record`.
 
 **Torn or damaged?** A frame is only written once the previous one is durable, so only the last frame can be torn, and
 nothing follows it. A disk writes whole sectors, and a killed process leaves a prefix. A torn frame therefore either is

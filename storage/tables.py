@@ -77,7 +77,7 @@ CLOSE_SECONDS: Final = 5.0
 RECENT_ROWS: Final = 64
 """Maximum number of rows that a view caches."""
 RECENT_KEY_BYTES: Final = 16
-"""Exclusive limit on the key length of a cached row. The keys of settings and cursors are below it."""
+"""Key length below which a row may be cached. The keys of settings and cursors are that short."""
 RECENT_VALUE_BYTES: Final = 1024
 """Maximum value size of a cached row."""
 INSTALL_CHUNKS: Final = 8
@@ -109,7 +109,10 @@ def _write_chunks(env: Environment, chunks: Iterator[Chunk]) -> Handles:
 
 
 def read_checkpoint(path: Path) -> tuple[bytes | None, int]:
-    """Return the anchor and the `LmdbTableStore.log` value of tables that are not open. Raises like `peek`."""
+    """Read the anchor and the `LmdbTableStore.log` value from tables that are not open.
+
+    Raises the same errors as `peek`.
+    """
     rows = peek(path, CHECKPOINT, [ANCHOR, LOG])
     return rows.get(ANCHOR), int.from_bytes(rows.get(LOG, b""))
 
@@ -439,7 +442,10 @@ class LmdbTableStore:
         return True
 
     def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
-        """Return the maximum runs in each of the two generations of `table`, leaving databases for other tables."""
+        """Return the maximum number of runs in each of the two generations of `table`.
+
+        The limit leaves LMDB databases for the other tables.
+        """
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
         return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)
 

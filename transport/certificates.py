@@ -257,7 +257,7 @@ def issue(
 def self_signed(key_pem: bytes, hosts: Sequence[str], days: int) -> bytes:
     """Return a self-signed web server certificate (PEM) for the given host names and addresses.
 
-    It cannot sign other certificates, so a client can safely trust it directly.
+    It cannot sign other certificates, so a client that trusts it trusts nothing else as a result.
     """
     names: list[x509.GeneralName] = []
     for host in dict.fromkeys(hosts):

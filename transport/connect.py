@@ -47,7 +47,10 @@ def dial_member(
 
 
 def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
-    """Ask an untrusted peer for its cluster id, and raise a clearer `Refused` if it is in another cluster or none."""
+    """Ask a peer with an untrusted root for its cluster id.
+
+    Raises a clearer `Refused` if the peer belongs to another cluster, or to none.
+    """
     try:
         stream = _dial(address, origin, tls.unverified())
     except (Unavailable, Rejected):

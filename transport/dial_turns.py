@@ -2,7 +2,7 @@
 
 Thirty members have 435 links, and a new generation of certificates replaces them all. If they are all dialed at the
 same time, busy hosts miss their handshake deadlines, and the retries keep them busy indefinitely. Most of those links
-connect two observers and carry no entries, so an observer dials other observers one turn at a time.
+connect two observers and carry no entries, so an observer spaces out its dials to other observers: each waits its turn.
 """
 
 from __future__ import annotations

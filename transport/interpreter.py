@@ -51,8 +51,8 @@ def executable() -> str:
 def command(program: str) -> list[str]:
     """Return the command that runs `program` in isolated mode.
 
-    The folders from which this process imported the signing packages are added to the program's `sys.path`. Raises
-    `Refusal` if there is no interpreter.
+    If the interpreter has the same Python version as this process, the folders from which this process imported the
+    signing packages are added to the program's `sys.path`. Raises `Refusal` if there is no interpreter.
     """
     prelude = f"""import sys
 if sys.implementation.cache_tag == {sys.implementation.cache_tag!a}:

@@ -163,7 +163,10 @@ class Link:
         return self.confirmed >= since
 
     def silence(self, now: float) -> float:
-        """Return the seconds since the first ping after which nothing at all has arrived, or 0 if there is none."""
+        """Return how many seconds the peer has been silent despite being pinged, or 0 if it is not silent.
+
+        The time counts from the first ping that was sent after the last byte arrived.
+        """
         return now - self._asked_at if self._asked_at > self.heard else 0.0
 
     def _ping(self, now: float) -> None:

@@ -1,12 +1,12 @@
 """Keeps a stream from filling the queue of a slow network path (bufferbloat), which would delay the links' messages.
 
 TCP keeps increasing its rate until the queue overflows, and some queues hold a second of data. A stream therefore
-follows an extra rule: it may only have as many bytes in flight as the peer acknowledged within the last base round-trip
-time (that of the idle path) plus `QUEUE_SECONDS`. The window grows while the queuing delay is below `QUEUE_SECONDS`,
-and shrinks while it is above.
+follows an extra rule: it may only have as many bytes in flight as the peer acknowledged within a recent period, whose
+length is the base round-trip time (that of the idle path) plus `QUEUE_SECONDS`. The window grows while the queuing
+delay is below `QUEUE_SECONDS`, and shrinks while it is above.
 
-For example, suppose that a path carries 1 MB/s and has a round-trip time of 30 ms. In 80 ms the peer acknowledges 80
-kB. Of 80 kB in flight, 30 kB are on the wire, and the other 50 kB are queued for 50 ms. This module does no I/O.
+For example, if a path carries 1 MB/s and has a round-trip time of 30 ms, the peer acknowledges 80 kB in 80 ms. Of 80 kB
+in flight, 30 kB are on the wire, and the other 50 kB are queued for 50 ms. This module does no I/O.
 """
 
 from __future__ import annotations

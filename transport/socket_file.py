@@ -62,7 +62,8 @@ class SocketFile:
         """If the file is gone and can be recreated, return a replacement listener. Otherwise return None."""
         try:
             found = _file_id(self._absolute)
-        except OSError:  # The process may have dropped its permission to check, which says nothing about clients.
+        except OSError:
+            # This process may have dropped the privilege to stat the file. Clients may still be able to reach it.
             return None
         is_new = found != self._last_seen
         self._last_seen = found

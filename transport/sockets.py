@@ -199,7 +199,7 @@ def listeners(port: int) -> int:
 
 def abort(sock: Socket) -> None:
     """Make any thread that is blocked on `sock` fail immediately. That thread closes the socket."""
-    with contextlib.suppress(OSError):  # The socket may be not yet connected, or already closed.
+    with contextlib.suppress(OSError):  # The socket may not be connected yet, or may already be closed.
         # `SSLSocket.shutdown` would remove the TLS state that the other thread is using.
         Socket.shutdown(sock, socket.SHUT_RDWR)
 

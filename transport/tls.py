@@ -83,7 +83,7 @@ class Credentials:
     """
 
     def __init__(self, identity: Identity, roots: Sequence[bytes], before: Credentials | None = None) -> None:
-        """Create credentials. `before` is the credentials that they replace, if any.
+        """Create credentials that replace the previous ones, `before`, if there are any.
 
         Raises `Rejected` if the key, the certificate, the names and the roots do not match. Dates are not checked.
         """

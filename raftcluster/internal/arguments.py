@@ -217,7 +217,7 @@ def read_limited(file: IO[bytes], most: int, remedy: str, name: str = "") -> byt
 
 
 def to_text(content: bytes) -> str:
-    """Decode a text file in any common encoding, normalizing line endings to LF and removing byte order marks.
+    """Decode a text file, detecting its encoding, normalizing line endings to LF and removing byte order marks.
 
     UTF-8, UTF-16 and UTF-32 are recognized. A line that is none of these is read as Windows-1252, which includes
     Latin-1.

@@ -1,4 +1,4 @@
-"""Throttling for background work, so that it does not delay the node's calls, such as greylist checks.
+"""Throttling for background work, so that it leaves time for the node's calls, such as greylist checks.
 
 The work runs in steps, with a pause after each in proportion to its cost: with a share of 1/4, a 10 ms step is followed
 by a 30 ms pause. It therefore backs off automatically on a slow or busy host.

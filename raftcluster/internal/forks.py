@@ -27,7 +27,7 @@ T = TypeVar("T")
 _descriptors: Final[dict[int, tuple[int, int]]] = {}
 """The device and inode of each registered descriptor's file.
 
-Entries need not be removed: a reused descriptor number has a different inode.
+Entries are not removed when a file is closed. This is harmless: a reused descriptor number has a different inode.
 """
 _paths: Final[set[str]] = set()
 """Path prefixes of additional open files to release."""

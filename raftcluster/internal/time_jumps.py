@@ -20,7 +20,7 @@ DAY_MS: Final = 86_400_000
 LARGE_JUMP_MS: Final = DAY_MS // 2
 """Largest difference that is never doubted. A larger one raises an alarm for as long as it lasts."""
 BELIEVED_MS: Final = 3 * DAY_MS
-"""Maximum amount by which an unconfirmed clock on one host moves cluster time. It is enough for a weekend."""
+"""Maximum amount by which one host's clock moves cluster time when that clock is doubted. It covers a weekend."""
 
 
 def is_large(difference_ms: float) -> bool:
@@ -29,7 +29,10 @@ def is_large(difference_ms: float) -> bool:
 
 
 def unconfirmed_ms(cluster_time: float, wall: float) -> int:
-    """Return how far cluster time would jump ahead if the clock `wall` were confirmed, or 0 if that is not large."""
+    """Return how far cluster time would jump ahead if the clock `wall` were confirmed.
+
+    Return 0 unless the jump exceeds `LARGE_JUMP_MS`.
+    """
     return int(wall - cluster_time) if wall - cluster_time > LARGE_JUMP_MS else 0
 
 

@@ -23,7 +23,7 @@ LAN_SECONDS: Final = 0.002
 
 
 def is_frozen(silence: float, round_trip: float) -> bool:
-    """Return True if congestion cannot explain a member's being silent for `silence` seconds after a ping.
+    """Return True if a member's `silence`, in seconds since a ping, is too long to be explained by congestion.
 
     On a long-distance path, a ping may be queued behind a large step, but the member's own pings still arrive.
     """

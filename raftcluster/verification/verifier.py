@@ -158,7 +158,7 @@ class _Round:
         self.answers: dict[str, Answer] = {}
         """Complete answers, by member name."""
         self.silent: dict[str, str] = {}
-        """Why each member without an answer has none, by member name."""
+        """The reason why a member did not answer, by member name."""
 
     def run(self) -> Iterator[str]:
         """Yield progress messages until all members have answered, the deadline passes, or all answers have stalled."""

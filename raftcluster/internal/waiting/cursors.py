@@ -91,7 +91,7 @@ class StreamCursor(Generic[T]):
         return run_blocking(self._fetch(self._query_blocking))
 
     async def afetch(self) -> Idle | None:
-        """The asyncio version of `fetch`."""
+        """The asyncio version of `fetch`. Propagates errors from `confirm` and `read`."""
         return await self._fetch(self._query_in_loop)
 
     async def _fetch(self, query: MachineQuery) -> Idle | None:

@@ -73,7 +73,10 @@ class Lines:
     """The lines of waiters for one state machine, in one node or worker. Thread-safe."""
 
     def __init__(self, *, is_signalled: bool = True) -> None:
-        """Set up the lines. They poll unless `is_signalled`, which means that the owner calls `signal` on changes."""
+        """Create the lines, without any waiters.
+
+        If `is_signalled` is True, the owner must call `signal` after each change. Otherwise the lines poll.
+        """
         self._is_signalled = is_signalled
         self._is_closed = False
         self._changes = 0
@@ -140,7 +143,10 @@ class Lines:
         self._followers.signal()
 
     def awatch(self) -> AsyncIteration[bool]:
-        """Return an iterator that yields True immediately, and again if `signal` was called since the last item."""
+        """Return an iterator over changes.
+
+        It yields True immediately, and again whenever `signal` has been called since the last item.
+        """
         return self._followers.add(AsyncIteration(_ChangeCursor(lambda: self._changes)))
 
     def close(self) -> None:
@@ -189,7 +195,8 @@ class Lines:
                 except NotRepeatable:
                     raise
                 except OutcomeUnknown as error:
-                    if error.subject == "request":  # The first attempt is older than the retained results.
+                    # The first attempt is older than the retained results, so no retry can find its outcome.
+                    if error.subject == "request":
                         raise
                     unknown = error
                 except Unavailable:
