@@ -166,7 +166,7 @@ class LogStore:
         self._file = -1
         # Length of a frame that may have been partly written to a full disk. It must be erased before the next write.
         self._torn_bytes = 0
-        self._segment_begun_at = time.monotonic()
+        self._segment_started_at = time.monotonic()
         # The thread that zero-fills the next segment.
         self._ahead: threading.Thread | None = None
         # The next segment, once it is zero-filled. It gets its name and number when it is put to use.
@@ -334,7 +334,7 @@ class LogStore:
         new = self._next_segment
         self._next_segment = None
         length = max(
-            new.length if new else self._next_segment_length(time.monotonic() - self._segment_begun_at),
+            new.length if new else self._next_segment_length(time.monotonic() - self._segment_started_at),
             needed + len(data),
         )
         if bounded and sum(each.length for each in self._segments) + length > self._most_bytes:
@@ -359,7 +359,7 @@ class LogStore:
         with self._segments_lock:
             self._segments = [*self._segments, _Segment(path, self._place.sequence, length)]
             self._place = SegmentPosition(len(data), self._place.sequence + 1)
-        self._segment_begun_at = time.monotonic()
+        self._segment_started_at = time.monotonic()
 
     def _next_segment_length(self, full_after: float) -> int:
         """Return the length of the next segment, given how many seconds it took to fill the last one.
@@ -399,7 +399,7 @@ class LogStore:
         """Preallocate the next segment on a background thread. Errors are reported when the segment is needed."""
         try:
             if disk.has_space(self._path, disk.LOG_RESERVE_SHARE):
-                half_full_after = time.monotonic() - self._segment_begun_at
+                half_full_after = time.monotonic() - self._segment_started_at
                 self._next_segment = self._create_next_segment(self._next_segment_length(2 * half_full_after))
         except (OSError, StorageFull) as error:
             logger.info("the next segment of the log is not prepared: %s", error)

@@ -317,12 +317,12 @@ class LmdbTableStore:
     def _next_job(self) -> _Job | None:
         """Wait for the next job and return it, doing any upkeep that falls due in the meantime."""
         while True:
-            pause = self._keep_up() if self._has_upkeep else None
+            pause = self._do_upkeep() if self._has_upkeep else None
             if not self._sweep_pace.is_late:
                 with suppress(Empty):
                     return get_within(self._queue, pause)
 
-    def _keep_up(self) -> float | None:
+    def _do_upkeep(self) -> float | None:
         """Do one slice of each kind of upkeep that is due. Return the seconds until the next, or None if done."""
         due_times = []
         now = time.monotonic()

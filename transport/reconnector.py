@@ -74,7 +74,7 @@ class Reconnector(Background):
         self._failures = 0
         self._not_before = 0.0
         # Whether `hurry` was called since the last dial started. If so and that dial fails, retry without backoff.
-        self._hurried = False
+        self._skip_backoff = False
         self._socket: Socket | None = None
         # Only the first failure between two links is logged at INFO level.
         self._failure_level = logging.INFO
@@ -96,7 +96,7 @@ class Reconnector(Background):
     def hurry(self) -> None:
         """Reset the backoff, because the peer's address may have changed. Thread-safe."""
         with self._condition:
-            self._hurried = True
+            self._skip_backoff = True
             self._failures = 0
             self._not_before = 0.0
             self._condition.notify()
@@ -196,7 +196,7 @@ class Reconnector(Background):
                     pause = turn_at - now
                 if is_wanted and pause <= 0:
                     self._wanted = False
-                    self._hurried = False
+                    self._skip_backoff = False
                     self._dialling = True
                     self._relink_asked_on = None
                     return True
@@ -210,7 +210,7 @@ class Reconnector(Background):
         self._condition.notify()
 
     def _back_off(self, longest: float) -> None:
-        if self._hurried:
+        if self._skip_backoff:
             return
         pause = min(longest, limits.DIAL_MIN_SECONDS * 2.0**self._failures)
         self._failures = min(self._failures + 1, 16)

@@ -30,18 +30,18 @@ class DutyCycle:
         self._share = share
         self._clock = clock
         self._lock = threading.Lock()
-        self._rest_until = 0.0
+        self._paused_until = 0.0
 
     @contextmanager
     def step(self) -> Iterator[None]:
         """Run the block once the previous step and its pause are over."""
         with self._lock:
-            time.sleep(max(0.0, self._rest_until - time.monotonic()))
+            time.sleep(max(0.0, self._paused_until - time.monotonic()))
             begun = self._clock()
             yield
             rest = rest_after(self._clock() - begun, self._share, _LONGEST_REST_SECONDS)
-            self._rest_until = time.monotonic() + rest
+            self._paused_until = time.monotonic() + rest
 
     def skip_rest(self) -> None:
         """Let the next step start immediately."""
-        self._rest_until = 0.0
+        self._paused_until = 0.0

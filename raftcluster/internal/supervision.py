@@ -104,13 +104,13 @@ class SupervisedPart:
         self._supervision = Supervision.current()
         self._trouble = ""
         # Monotonic time when the alarm clears. Infinite from a defect until the part works again.
-        self._trouble_ends = -math.inf
+        self._alarm_clears_at = -math.inf
         self._pause = 0.0
 
     @property
     def trouble(self) -> str:
         """What is wrong with the part, or "" if it is healthy."""
-        return self._trouble if time.monotonic() < self._trouble_ends else ""
+        return self._trouble if time.monotonic() < self._alarm_clears_at else ""
 
     def new_thread(self, work: Callable[[], object]) -> threading.Thread:
         """Return a daemon thread for `work`, not yet started. If `work` raises, the alarm stays until a restart."""
@@ -134,15 +134,15 @@ class SupervisedPart:
 
     def note_working(self) -> None:
         """Report that the part has done its work, or has none left."""
-        if self._trouble_ends == math.inf:
-            self._trouble_ends = time.monotonic() + STEADY_SECONDS
+        if self._alarm_clears_at == math.inf:
+            self._alarm_clears_at = time.monotonic() + STEADY_SECONDS
             log.info("the thread %s no longer fails", self.name)
 
     def _report(self, trouble: str, error: BaseException) -> None:
         """Raise the alarm and log the exception. The alarm omits the message, which may quote mail or a secret."""
         is_repeated = trouble == self.trouble
         self._trouble = trouble
-        self._trouble_ends = math.inf
+        self._alarm_clears_at = math.inf
         self._supervision.add_failed(self)
         log.error("%s", trouble, exc_info=None if is_repeated else error)
 

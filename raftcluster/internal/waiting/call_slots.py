@@ -48,14 +48,14 @@ class SlotQueue:
         def seconds_left() -> float:
             return max(began, self._answered) + deadline - time.monotonic()
 
-        def look_at_time() -> None:
+        def check_timeout() -> None:
             nonlocal timer
             if seconds_left() > 0:
-                timer = loop.call_later(seconds_left(), look_at_time)
+                timer = loop.call_later(seconds_left(), check_timeout)
             elif not turn.done():
                 turn.set_result(False)
 
-        timer = loop.call_later(deadline, look_at_time)
+        timer = loop.call_later(deadline, check_timeout)
         try:
             if await turn and (left := seconds_left()) > 0:
                 return left
