@@ -2,7 +2,8 @@
 
 `DESIGN.md` explains why an acknowledged write survives.
 
-Begin with `replica`, which is one node without threads, sockets or disks. `runtime` is the thread that drives it.
+Begin with `replica`, which is one node without threads, sockets or disks. `runtime` is the thread that drives it,
+through the `dispatcher`, which routes messages and steps to the replica and to the parts around it.
 `pysyncobj_adapter` wraps the Raft engine, `guard` makes that engine safe, and `leadership` replaces a bad leader.
 `rollback_detector` keeps out members whose disks were rolled back, and `table_comparer` finds members whose tables
 differ. `placement` keeps the leadership near a majority, or at a preferred host. `retention` keeps the log for

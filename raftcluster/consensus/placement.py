@@ -22,10 +22,10 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.leadership import is_clearly_nearer
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
-from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.internal import limits
 
 log = logging.getLogger("raftcluster.engine")
@@ -85,12 +85,10 @@ class _Loss(NamedTuple):
 class Placement:
     """Tells the leader this node's prospect, or at the leader chooses a better place. Runs on the tick thread."""
 
-    def __init__(
-        self, replica: Replica, rollback_detector: RollbackDetector, ports: PlacementPorts, *, is_arbiter: bool
-    ) -> None:
-        """Attach to `rollback_detector`, which passes on messages and steps. An arbiter is never fit to lead."""
+    def __init__(self, replica: Replica, dispatcher: Dispatcher, ports: PlacementPorts, *, is_arbiter: bool) -> None:
+        """Attach to `dispatcher`, which passes on messages and steps. An arbiter is never fit to lead."""
         self._replica = replica
-        self._rollback_detector = rollback_detector
+        self._dispatcher = dispatcher
         self._ports = ports
         self._is_arbiter = is_arbiter
         self._started_at = replica.ports.now()
@@ -107,8 +105,8 @@ class Placement:
         self._stop_expected_until = -math.inf
         """Until this time, the last change of the leader may turn out to be part of a planned stop."""
         self._named_at = 0
-        rollback_detector.handlers["prospect"] = self._on_prospect
-        rollback_detector.on_step.append(self._step)
+        dispatcher.handlers["prospect"] = self._on_prospect
+        dispatcher.on_step.append(self._step)
 
     def _step(self) -> None:
         replica = self._replica
@@ -184,7 +182,7 @@ class Placement:
         leader = replica.engine.leader
         if leader is None or replica.me not in replica.journal.voters():
             return
-        if self._rollback_detector.can_send(leader, "prospect"):
+        if self._dispatcher.can_send(leader, "prospect"):
             own = self._own_prospect(now)
             rows = [[voter, None if math.isinf(seconds) else seconds] for voter, seconds in own.distances.items()]
             replica.ports.send(leader, {"type": "prospect", "fit": own.is_fit, "distances": rows})

@@ -50,7 +50,7 @@ class Retention:
         self._ports = ports
         self._members: dict[str, _Member] = {}
         self.can_send: Callable[[str, str], bool] = lambda peer, kind: False
-        """Returns True if a peer's version knows this type of message. The replica's driver sets it."""
+        """Returns True if a peer's version knows this type of message. The dispatcher sets it."""
 
     def set_members(self, members: Iterable[str]) -> None:
         """Name the members for which entries are kept. One that has not told its position may need the whole log."""

@@ -27,7 +27,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftcluster.consensus import messages
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, is_covered
 from raftcluster.consensus.replica import Replica
@@ -65,8 +64,8 @@ class RollbackDetectorPorts:
 class _Link:
     """Tracks how far the two ends of a link have got with examining each other."""
 
-    kinds: Collection[str]
-    """The peer understands these types of `messages.ADDED`."""
+    supports_evidence: bool
+    """Whether the peer's version exchanges evidence."""
     has_evidence: bool = False
     """This is true once the peer's evidence has arrived."""
     is_checked: bool = False
@@ -80,7 +79,7 @@ class _Link:
 class RollbackDetector:
     """Examines each new link before the replica may use it. Runs on the tick thread.
 
-    The driver calls it in the replica's place, and has the same duties as `replica` describes.
+    The `Dispatcher` passes it link events and evidence, and runs it as part of each step.
     """
 
     def __init__(
@@ -93,16 +92,8 @@ class RollbackDetector:
         self._disabled = disabled
         self._me = replica.me
         self._now = replica.ports.now
-        self.handlers: dict[str, Callable[[str, Message], None]] = {}
-        """Maps a type of message to the function that receives it from admitted peers, in the replica's place."""
-        self.on_step: list[Callable[[], None]] = []
-        """These are called after each step of the replica."""
-        self.on_link_down: Callable[[str], None] = lambda peer: None
-        """Receives each peer whose link has ended."""
         self._links: dict[str, _Link] = {}
         """Holds every link, whether the replica may use it or not."""
-        self.once_linked: set[str] = set()
-        """These peers have had a link since this node has started."""
         self._unsent: set[str] = set()
         """These peers still need the newest evidence, because it was just saved or their link had no room for it."""
         self._saved_receipt = evidence.receipts.setdefault(self._me, {})
@@ -123,54 +114,31 @@ class RollbackDetector:
         """Pre-votes are ignored until this time, or until all voters are linked."""
         self._stop_at = float("-inf")
         """If this node is excluded, it fails at this time. Until then it tells its peers."""
-        replica.retention.can_send = self.can_send
         promised_index = max(self._saved_receipt.values(), default=0)
         if promised_index > replica.journal.last_index and "own_log" not in disabled:
             self.exclude(self._me, ROLLED_BACK)
 
-    # The driver passes links and messages to the following methods.
+    @property
+    def is_excluded(self) -> bool:
+        """Whether this node is excluded. Its replica must then not be stepped."""
+        return self._me in self.evidence.excluded
 
-    def link_up(self, peer: str, kinds: Collection[str]) -> None:
-        """Begin to examine a new link. `kinds` are the types of `messages.ADDED` that the peer's hello announces.
+    # Link events and messages, called by the dispatcher.
 
-        A peer whose version knows no evidence is admitted without an examination.
-        """
-        self._links[peer] = _Link(kinds, is_checked="evidence" not in kinds)
-        self.once_linked.add(peer)
+    def link_up(self, peer: str, *, supports_evidence: bool) -> None:
+        """Start the evidence handshake on a new link. A peer too old to exchange evidence is admitted unchecked."""
+        self._links[peer] = _Link(supports_evidence, is_checked=not supports_evidence)
         self._send(peer)
         self._admit()
 
     def link_down(self, peer: str) -> None:
-        """Forget the link to `peer`, and tell the replica."""
+        """Forget the link to `peer`."""
         self._links.pop(peer, None)
         self._unsent.discard(peer)
-        self._replica.link_down(peer)
-        self.on_link_down(peer)
 
-    def can_send(self, peer: str, kind: str) -> bool:
-        """Return True if `peer` is linked and understands `kind`, which is one of `messages.ADDED`."""
-        return peer in self._links and kind in self._links[peer].kinds
-
-    def deliver(self, peer: str, message: Message) -> None:
-        """Examine a peer's evidence, and pass any other message on if the peer is admitted.
-
-        Raises `FrameError` for a malformed message, as `Replica.deliver` does.
-        """
-        link = self._links.get(peer)
-        kind = message.get("type")
-        if link is None:
-            return
-        if kind == "evidence":
-            messages.check(message, self._replica.engine.term)
-            self._examine(peer, link, message)
-        elif peer not in self._replica.guard.linked or (kind in _PRE_VOTE_MESSAGES and self._is_awaiting_voters()):
-            # The message is ignored, but a malformed one still closes its link.
-            messages.check(message, self._replica.engine.term)
-        elif isinstance(kind, str) and kind in self.handlers:
-            messages.check(message, self._replica.engine.term)
-            self.handlers[kind](peer, message)
-        else:
-            self._replica.deliver(peer, message)
+    def bars(self, peer: str, kind: object) -> bool:
+        """Return True if a `kind` message is to be ignored: `peer` is not admitted, or a pre-vote is early."""
+        return peer not in self._replica.guard.linked or (kind in _PRE_VOTE_MESSAGES and self._is_awaiting_voters())
 
     def _is_awaiting_voters(self) -> bool:
         """Return True shortly after the start, while a voter that may know of a rollback has not had time to link."""
@@ -191,7 +159,8 @@ class RollbackDetector:
 
     def _send(self, peer: str) -> None:
         """Send `peer` the evidence. If its link has no room, the next step tries again."""
-        if not self.can_send(peer, "evidence"):
+        link = self._links.get(peer)
+        if link is None or not link.supports_evidence:
             return
         evidence = self.evidence.to_value()
         if "saved_first" not in self._disabled:
@@ -201,7 +170,7 @@ class RollbackDetector:
             "term": self._replica.engine.term,
             "evidence": evidence,
             "digests": self._last_digests(),
-            "checked": self._links[peer].has_evidence,
+            "checked": link.has_evidence,
         }
         if self._replica.ports.send(peer, message):
             self._unsent.discard(peer)
@@ -220,8 +189,9 @@ class RollbackDetector:
 
     # The following methods draw conclusions from what a peer has sent.
 
-    def _examine(self, peer: str, link: _Link, message: Message) -> None:
+    def examine(self, peer: str, message: Message) -> None:
         """Compare a peer's evidence with this node's, adopt what is new, and admit the peer if nothing is wrong."""
+        link = self._links[peer]
         theirs = Evidence.from_value(message["evidence"])
         assert theirs is not None
         our_receipts = self.evidence.receipts
@@ -302,33 +272,27 @@ class RollbackDetector:
         for peer in self._links:
             self._send(peer)
 
-    # The driver calls `step` and `pause` again and again.
+    # The detector's share of `Dispatcher.step`.
 
-    def step(self) -> None:
-        """Step the replica unless this node is excluded, and save and send the evidence.
+    def compare_pending_digests(self) -> None:
+        """Compare the peers' digests that had to wait for this node's commit index to advance."""
+        for peer, link in self._links.items():
+            if link.digests:
+                self._compare(peer, link)
 
-        Whatever this raises must stop the node, as with `Replica.step`.
-        """
-        reason = self.evidence.excluded.get(self._me)
-        if reason is None:
-            self._replica.step()
-            for on_step in self.on_step:
-                on_step()
-            for peer, link in self._links.items():
-                if link.digests:
-                    self._compare(peer, link)
-        elif self._now() >= self._stop_at and not self._is_saving:
-            self._ports.stop(reason)
+    def stop_when_due(self) -> None:
+        """Stop this excluded node by raising, once it has had time to notify its peers and no save is in progress."""
+        if self._now() >= self._stop_at and not self._is_saving:
+            self._ports.stop(self.evidence.excluded[self._me])
+
+    def publish_evidence(self) -> None:
+        """Renew this node's receipt and save the evidence if a save is due, then send it to the peers that lack it."""
         if not self._is_saving and self._now() >= self._save_at:
             self._renew_receipt()
             if self.is_dirty:
                 self._save()
         for peer in sorted(self._unsent):
             self._send(peer)
-
-    def pause(self) -> float:
-        """Return the seconds until the next step is due."""
-        return limits.TICK_SECONDS if self._me in self.evidence.excluded else self._replica.pause()
 
     def _renew_receipt(self) -> None:
         """Raise this node's receipt, for admitted witnesses, to the last index that is committed and durable here."""
@@ -349,7 +313,7 @@ class RollbackDetector:
         is_observer = self._replica.engine.is_observer
         if is_observer(self._me):
             return []
-        return [peer for peer in self._links if self.can_send(peer, "evidence") and not is_observer(peer)]
+        return [peer for peer, link in self._links.items() if link.supports_evidence and not is_observer(peer)]
 
     def _save(self) -> None:
         """Begin to save the evidence. Once it is durable, the next step sends it to the witnesses."""

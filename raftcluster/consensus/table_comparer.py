@@ -27,11 +27,11 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from raftcluster.codec import pack
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.replica import Replica
-from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.storage.ports import Entry, Row, size_of
@@ -86,13 +86,13 @@ class _Round:
 class TableComparer:
     """Takes one node's part in the rounds. Runs on the tick thread.
 
-    It attaches itself to the replica's observer and to the rollback detector, which drives it.
+    It attaches itself to the replica's observer and to the dispatcher, which drives it.
     """
 
     def __init__(
         self,
         replica: Replica,
-        rollback_detector: RollbackDetector,
+        dispatcher: Dispatcher,
         on_disagreement: Callable[[Disagreement], None] = lambda disagreement: None,
         disabled: Collection[str] = (),
     ) -> None:
@@ -101,7 +101,7 @@ class TableComparer:
         `disabled` names those of the `CHECKS` that a test switches off.
         """
         self._replica = replica
-        self._rollback_detector = rollback_detector
+        self._dispatcher = dispatcher
         self._on_disagreement = on_disagreement
         self._disabled = disabled
         self.undecided: list[Disagreement] = []
@@ -128,9 +128,9 @@ class TableComparer:
         self._is_unanimous = False
         """This is true if all voters took part in the last round, and agreed."""
 
-        rollback_detector.handlers["compare"] = self._on_compare
-        rollback_detector.handlers["digests"] = self._on_digests
-        rollback_detector.on_step.append(self._step)
+        dispatcher.handlers["compare"] = self._on_compare
+        dispatcher.handlers["digests"] = self._on_digests
+        dispatcher.on_step.append(self._step)
         observer = replica.observer
         self._former_on_applied = observer.on_applied
         observer.on_applied = self._on_applied
@@ -207,7 +207,7 @@ class TableComparer:
 
     def _send(self, peer: str, message: Message) -> bool:
         """Send `message` if `peer` understands it. Returns True if it was queued."""
-        return self._rollback_detector.can_send(peer, message["type"]) and self._replica.ports.send(peer, message)
+        return self._dispatcher.can_send(peer, message["type"]) and self._replica.ports.send(peer, message)
 
     def _digest(self, span: KeySpan) -> bytes | None:
         """Return the digest of the rows in `span`, or None if this node's program does not have that table."""
@@ -251,7 +251,7 @@ class TableComparer:
         # Links are ordered, so no follower is beyond the commit index when the request arrives.
         if replica.engine.applied == replica.engine.commit_index:
             self._next_round_at = replica.ports.now() + replica.timing.compare
-            peers = [peer for peer in sorted(replica.guard.linked) if self._rollback_detector.can_send(peer, "compare")]
+            peers = [peer for peer in sorted(replica.guard.linked) if self._dispatcher.can_send(peer, "compare")]
             if peers or self._suspects:
                 self._begin(peers)
 
@@ -348,10 +348,10 @@ class TableComparer:
         if decisive and not replica.journal.has_change_after(replica.engine.applied):
             quorum = 1 if "majority" in self._disabled else max(2, len(voters) // 2 + 1)
             for node in _outvoted(decisive, earlier, voters, quorum):
-                self._rollback_detector.exclude(node, DIVERGED)
+                self._dispatcher.rollback_detector.exclude(node, DIVERGED)
 
         # An alarm does not end just because a voter that it names is away.
-        excluded = self._rollback_detector.evidence.excluded.keys()
+        excluded = self._dispatcher.rollback_detector.evidence.excluded.keys()
         away = voters - nodes - excluded
         found_spans = {each.span for each in found}
         for each in self.undecided:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDetectorPorts
@@ -46,7 +47,7 @@ class Exclusions(Background):
         *,
         has_app: bool,
     ) -> None:
-        """Read the stored evidence, and build the two parts.
+        """Read the stored evidence, and build the rollback detector, the dispatcher and the table comparer.
 
         `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block.
         With `has_app`, the commands that repair this node need the option --app.
@@ -70,7 +71,9 @@ class Exclusions(Background):
             save=self._save_later, stop=self._stop, on_excluded=self._on_excluded, on_forked=self._on_forked
         )
         self.rollback_detector = RollbackDetector(replica, evidence, ports)
-        self.table_comparer = TableComparer(replica, self.rollback_detector, self._on_disagreement)
+        self.dispatcher = Dispatcher(replica, self.rollback_detector)
+        """The dispatcher that the tick loop drives. It is built here because it needs the rollback detector."""
+        self.table_comparer = TableComparer(replica, self.dispatcher, self._on_disagreement)
 
     def close(self) -> None:
         """Save the evidence that is not saved yet. Call this after the tick thread has ended."""

@@ -9,8 +9,8 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Final
 
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.replica import Replica
-from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.membership.tables import ClusterTables, ClusterView
@@ -27,13 +27,13 @@ LOOK_SECONDS: Final = 0.02
 class OwnVote:
     """Waits for this node's vote, and gives it up for a stop. Any thread but the tick thread may use it."""
 
-    def __init__(self, runtime: Runtime, replica: Replica, detector: RollbackDetector) -> None:
-        """Join the messages and the steps of `detector`, whose tick thread has not started yet."""
+    def __init__(self, runtime: Runtime, replica: Replica, dispatcher: Dispatcher) -> None:
+        """Join the messages and the steps of `dispatcher`, whose tick thread has not started yet."""
         self._runtime = runtime
-        self._stop = PlannedStop(replica, lambda peer: detector.can_send(peer, MESSAGE))
-        detector.handlers[MESSAGE] = self._stop.on_message
-        detector.on_link_down = self._stop.on_link_down
-        detector.on_step.append(self._stop.step)
+        self._stop = PlannedStop(replica, lambda peer: dispatcher.can_send(peer, MESSAGE))
+        dispatcher.handlers[MESSAGE] = self._stop.on_message
+        dispatcher.on_link_down = self._stop.on_link_down
+        dispatcher.on_step.append(self._stop.step)
 
     def wait(self, end: float, is_stopped: Callable[[], bool]) -> None:
         """Wait until this node votes, or knows that it is an observer.

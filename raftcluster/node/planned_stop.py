@@ -90,7 +90,7 @@ class PlannedStop:
         self._wishes.pop(peer, None)
 
     def step(self) -> None:
-        """Do what is due. The driver calls this after each step of the replica."""
+        """Do what is due. The dispatcher calls this after each step of the replica."""
         replica = self._replica
         now = replica.ports.now()
         if now < self._look_at:

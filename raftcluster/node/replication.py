@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from raftcluster.consensus import messages, snapshots
 from raftcluster.consensus.copy_progress import CopyProgress
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
-from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.snapshot_fetcher import SnapshotFetcher
 from raftcluster.internal import limits
@@ -117,12 +117,12 @@ class Replication:
         time_jump.supervise_clock(self.replica, machines.perishables)
         self._on_checkpoint()
 
-    def start(self, rollback_detector: RollbackDetector) -> None:
+    def start(self, dispatcher: Dispatcher) -> None:
         """Start the tick thread. The caller has started the mesh, and stops the thread with `runtime.stop`."""
         machine_record.write(self._storage.directory, self._record)  # This must precede the first entry.
         # Tables that have this node's own admission have all that the cluster had stored until then.
         has_data = self.replica.me in ClusterTables(self.replica.applier.tables("cluster")).members()
-        self.runtime.start(self.replica, rollback_detector, has_data=has_data)
+        self.runtime.start(self.replica, dispatcher, has_data=has_data)
 
     def serve_snapshot(self, stream: Stream) -> None:
         """Send the tables to a member. Runs on the stream's own thread."""

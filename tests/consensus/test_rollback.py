@@ -116,8 +116,8 @@ def elect(node):
 
 def withhold_commits_and_receipts(node):
     """Keep `node` at the moment at which it has stored an entry, but has heard of neither its commit nor a receipt."""
-    detector = node._exclusions.rollback_detector
-    deliver, commit_index = detector.deliver, node._replica.engine.commit_index
+    dispatcher = node._exclusions.dispatcher
+    deliver, commit_index = dispatcher.deliver, node._replica.engine.commit_index
 
     def deliver_entries(peer, message):
         if message["type"] == "append_entries":
@@ -125,7 +125,7 @@ def withhold_commits_and_receipts(node):
         elif message["type"] != "evidence":
             deliver(peer, message)
 
-    detector.deliver = deliver_entries
+    dispatcher.deliver = deliver_entries
 
 
 def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back_majority_has_lost(

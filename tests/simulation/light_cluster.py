@@ -12,6 +12,7 @@ from functools import partial
 from random import Random
 
 from raftcluster.consensus import messages, pysyncobj_adapter
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.operations import DONE, Operation
 from raftcluster.consensus.ports import Bounds, Ports, Timing
 from raftcluster.consensus.receipts import Evidence
@@ -78,6 +79,7 @@ class LightNode:
         self.rollback_detector = RollbackDetector(
             self.replica, Evidence.from_value(self.evidence), reports, cluster.disabled
         )
+        self.dispatcher = Dispatcher(self.replica, self.rollback_detector)
         cluster.network.started(self.name)
         self._step_within(0.0)
         if cluster.round_seconds is not None:
@@ -86,9 +88,7 @@ class LightNode:
     def start_table_comparer(self):
         cluster = self.cluster
         self.replica.timing = replace(self.replica.timing, compare=cluster.round_seconds)
-        self.table_comparer = TableComparer(
-            self.replica, self.rollback_detector, cluster.on_disagreement, cluster.disabled
-        )
+        self.table_comparer = TableComparer(self.replica, self.dispatcher, cluster.on_disagreement, cluster.disabled)
 
     def crash(self):
         if self.up:
@@ -115,14 +115,14 @@ class LightNode:
     def link_up(self, host):
         peer = self.cluster.nodes[host].id
         self._hosts[peer] = host
-        self.run(lambda: self.rollback_detector.link_up(peer, messages.ADDED))
+        self.run(lambda: self.dispatcher.link_up(peer, messages.ADDED))
 
     def link_down(self, host):
-        self.run(lambda: self.rollback_detector.link_down(self.cluster.nodes[host].id))
+        self.run(lambda: self.dispatcher.link_down(self.cluster.nodes[host].id))
 
     def receive(self, peer, message, note):
         try:
-            self.run(lambda: self.rollback_detector.deliver(self.cluster.nodes[peer].id, message))
+            self.run(lambda: self.dispatcher.deliver(self.cluster.nodes[peer].id, message))
         except FrameError as error:
             self.world.tell(self.name, f"drops {peer}: {error}")
             self.cluster.network.drop(self.name, peer)
@@ -140,7 +140,7 @@ class LightNode:
         while self._posts:
             self._posts.popleft()()
         try:
-            self.rollback_detector.step()
+            self.dispatcher.step()
         except Excluded:
             self.crash()
             return

@@ -26,11 +26,11 @@ class PlacedNode(LightNode):
         self._round_trips = defaultdict(partial(deque, maxlen=300))
         if self.name not in sites.released:
             ports = PlacementPorts(self._distances, lambda: sites.wishes, str)
-            Placement(self.replica, self.rollback_detector, ports, is_arbiter=self.name in sites.arbiters)
+            Placement(self.replica, self.dispatcher, ports, is_arbiter=self.name in sites.arbiters)
 
     def link_up(self, host):
         kinds = [kind for kind in messages.ADDED if kind != "prospect" or host not in self.cluster.released]
-        self.run(lambda: self.rollback_detector.link_up(host, kinds))
+        self.run(lambda: self.dispatcher.link_up(host, kinds))
 
     def receive(self, peer, message, note):
         if self.name in self.cluster.released:

@@ -118,9 +118,7 @@ def test_a_new_leader_continues_the_pass():
 
 
 def test_a_peer_that_does_not_announce_the_messages_gets_none(monkeypatch):
-    monkeypatch.setattr(
-        WatchedNode, "link_up", lambda node, peer: node.run(lambda: node.rollback_detector.link_up(peer, ()))
-    )
+    monkeypatch.setattr(WatchedNode, "link_up", lambda node, peer: node.run(lambda: node.dispatcher.link_up(peer, ())))
     cluster = WatchedCluster(World(1), 3)
     cluster.wait(2.0)
     assert cluster.write(PATIENCE) and not any(node.table_comparer.rounds for node in cluster.running)
@@ -147,9 +145,9 @@ def test_a_malformed_request_is_refused(wrong):
         "undecided": [],
         "unanimous": False,
     }
-    cluster.followers[0].rollback_detector.deliver(cluster.leader.name, request)
+    cluster.followers[0].dispatcher.deliver(cluster.leader.name, request)
     with pytest.raises(FrameError, match=next(iter(wrong))):
-        cluster.followers[0].rollback_detector.deliver(cluster.leader.name, request | wrong)
+        cluster.followers[0].dispatcher.deliver(cluster.leader.name, request | wrong)
 
 
 @pytest.mark.parametrize(("rows", "value_bytes"), [(10_000, 50), (100, 50_000)])

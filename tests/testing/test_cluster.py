@@ -59,7 +59,7 @@ def test_observers_send_commands_and_count_for_no_majority() -> None:
         assert [each.status()["role"] for each in cluster] == ["leader", "observer", "observer"]
         Notes(cluster[1]).write("key", "from an observer")
         assert Notes(cluster[2]).texts.get("key") == "from an observer"
-        receipts = cluster[0]._runtime._rollback_detector.evidence.receipts
+        receipts = cluster[0]._exclusions.rollback_detector.evidence.receipts
         assert not any(receipts.values()), "receipts would grow with the square of the members"
         cluster.kill(1)
         cluster.partition([2])

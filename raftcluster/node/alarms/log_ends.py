@@ -10,9 +10,9 @@ import math
 import time
 from typing import Final, NamedTuple
 
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
-from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 
 MESSAGE: Final = "log_end"
@@ -27,11 +27,11 @@ class _LogEnd(NamedTuple):
 class LogEnds:
     """Exchanges the ends of the logs with the linked members. Runs on the tick thread."""
 
-    def __init__(self, rollback_detector: RollbackDetector) -> None:
-        self._can_send = rollback_detector.can_send
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self._can_send = dispatcher.can_send
         self._of_peers: dict[str, _LogEnd] = {}
         self._sent_at = -math.inf
-        rollback_detector.handlers[MESSAGE] = self._on_message
+        dispatcher.handlers[MESSAGE] = self._on_message
 
     def exchange(self, replica: Replica, state_age: float) -> list[str]:
         """Send this node's end if that is due. Return the members that lack what a linked one has committed."""

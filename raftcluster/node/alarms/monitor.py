@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.consensus import messages
-from raftcluster.consensus.rollback_detector import RollbackDetector
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
@@ -66,7 +66,7 @@ class AlarmMonitor(Background):
     def __init__(
         self,
         host: Runtime,
-        rollback_detector: RollbackDetector,
+        dispatcher: Dispatcher,
         sampler: NodeSampler,
         directory: DataDirectory,
         facts: Mapping[str, Any],
@@ -81,7 +81,7 @@ class AlarmMonitor(Background):
         """
         super().__init__("alarms", first_pause=STEP_SECONDS, postpone_seconds=STEP_SECONDS)
         self._host = host
-        self._rollback_detector = rollback_detector
+        self._dispatcher = dispatcher
         self._sampler = sampler
         self._directory = directory
         self._facts = facts
@@ -106,7 +106,7 @@ class AlarmMonitor(Background):
         self._tried_streams = -math.inf
         self._jobs: dict[str, BackgroundTask] = {}
         """Holds the last thread of each kind of work that may wait."""
-        rollback_detector.handlers["alarms"] = self._on_message
+        dispatcher.handlers["alarms"] = self._on_message
 
     def start(self) -> None:
         """Start the thread. The time that the node took to open does not count as a stall."""
@@ -241,7 +241,7 @@ class AlarmMonitor(Background):
 
     def _send(self, peer: str, message: messages.Message) -> None:
         """Send a message if the peer may get it. This runs on the tick thread."""
-        if self._rollback_detector.can_send(peer, "alarms"):
+        if self._dispatcher.can_send(peer, "alarms"):
             self._host.replica.ports.send(peer, message)
 
     def _begin(self, name: str, work: Callable[[], None]) -> None:

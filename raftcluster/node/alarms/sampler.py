@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.replica import Replica
-from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
@@ -43,7 +43,7 @@ class NodeSampler:
     def __init__(
         self,
         host: Runtime,
-        rollback_detector: RollbackDetector,
+        dispatcher: Dispatcher,
         mesh: Mesh,
         disk: DiskWatch,
         busy_threads: BusyThreads,
@@ -57,7 +57,7 @@ class NodeSampler:
     ) -> None:
         """`troubles` returns the alarms of the node's parts, by their codes."""
         self._host = host
-        self._rollback_detector = rollback_detector
+        self._dispatcher = dispatcher
         self._mesh = mesh
         self._troubles = troubles
         self._membership = membership
@@ -70,7 +70,7 @@ class NodeSampler:
         self._view: ClusterView | None = None
         """This is the cluster as it was read last. It is read again when its revision changes."""
         self._state_age = StateAge()
-        self._log_ends = LogEnds(rollback_detector)
+        self._log_ends = LogEnds(dispatcher)
         self._generation = 0
         self._expires = 0.0
         """This is the Unix time at which the first of the certificates of `_generation` expires."""
@@ -132,7 +132,7 @@ class NodeSampler:
         away = [each.node_id for each in view.away(voters)]
         # A member reports its features as soon as it runs. From then on it has no grace, even without a vote.
         # One that has had a link has run, too, even if it has stopped before its report.
-        started = {*voters, *away, *view.reported, *(self._rollback_detector.once_linked - replica.guard.linked)}
+        started = {*voters, *away, *view.reported, *(self._dispatcher.once_linked - replica.guard.linked)}
         names = {
             member: each.name
             for member, each in view.live().items()
@@ -152,7 +152,7 @@ class NodeSampler:
             leader=replica.engine.leader if replica.has_leader else None,
             links=links,
             lines={peer: replica.ports.round_trip(peer) for peer in links},
-            older=[peer for peer in links if not self._rollback_detector.can_send(peer, "alarms")],
+            older=[peer for peer in links if not self._dispatcher.can_send(peer, "alarms")],
             addresses={peer: sockets.text(each.address) for peer, each in self._mesh.peers.items()},
             peers={peer: each.label for peer, each in self._mesh.peers.items()},
             skews={member: skew / 1000 for member, skew in replica.leadership.skews.items()},
@@ -185,7 +185,7 @@ class NodeSampler:
 
     def _standings(self, view: ClusterView, links: Collection[str]) -> dict[str, MemberStanding]:
         """Return what is known of the members that take no part, by their ids. This runs on the tick thread."""
-        evidence = self._rollback_detector.evidence
+        evidence = self._dispatcher.rollback_detector.evidence
         proven = dict.fromkeys(evidence.forked, MemberStanding.FORKED) | dict.fromkeys(
             evidence.excluded, MemberStanding.DAMAGED
         )
