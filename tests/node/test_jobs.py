@@ -25,6 +25,7 @@ from raftcluster.lifecycle.backup import schedule
 from raftcluster.mail.files import writer
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.maillog.files import Appender
 from raftcluster.mail.maillog.target import SyslogReceiver
@@ -44,7 +45,7 @@ POLICY_CONNECTIONS = 20
 Place = tuple[object, str]
 """A class or a module, and the name of a function in it that a job needs."""
 
-POLICY = (Greylist, "_submit_unwatched")
+POLICY = (CheckIntake, "submit")
 WORKERS = (Greylist, "submit")
 HOLDING = (MessageStore, "put")
 RECEIVING = (IncomingMessage, "append")

@@ -21,6 +21,7 @@ from raftcluster.internal.jobs import PROBE_SECONDS
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.machine import NAME
+from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 log = logging.getLogger("raftcluster.greylist")
@@ -82,7 +83,7 @@ class CheckProbe(Background):
 
     def _succeeds(self) -> bool:
         try:
-            self._greylist._probe()  # noqa: SLF001 - It is no part of the public API.
+            CheckIntake.of(self._greylist).probe()
             return self.has_room() and (not self._greylist.known_settings.replicate or self._is_committed())
         except Exception as error:  # noqa: BLE001 - The checks that have failed were logged.
             log.debug("a probe has failed: %r", error)

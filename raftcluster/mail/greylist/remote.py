@@ -77,7 +77,10 @@ def _verdict_fields(verdict: Verdict) -> Value:
 
 
 def _probe_check(extension: Any) -> None:
-    extension.greylist._probe()  # noqa: SLF001 - It is no part of the public API.
+    # Imported here because workers and the command line load this module, and have no use for the pipeline.
+    from raftcluster.mail.greylist.stages.intake import CheckIntake
+
+    CheckIntake.of(extension.greylist).probe()
 
 
 CHECK: Final = CALLS.add(

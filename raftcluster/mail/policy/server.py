@@ -45,6 +45,7 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
+from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.admission import CheckAdmission
@@ -125,7 +126,7 @@ class PolicyServer:
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
         self._patience = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
         """A batch is overdue after this many seconds."""
-        self._count_unanswered = greylist._count_unanswered  # noqa: SLF001
+        self._intake = CheckIntake.of(greylist)
         self._admission: CheckAdmission[_Batch] = CheckAdmission(self._patience / 2)
         self._address = parse_listen(listen)
         self._limit, self._idle_seconds, self._request_seconds = connections, idle_seconds, request_seconds
@@ -161,7 +162,7 @@ class PolicyServer:
             try:
                 listeners = self._open_listeners(opened)
                 self._poller = PolicyPoller(
-                    listeners, self._limit, self._on_request, self.warn, self._job, self._count_unanswered
+                    listeners, self._limit, self._on_request, self.warn, self._job, self._intake.count_unanswered
                 )
             except OSError as error:
                 raise _refusal(error, self._listen) from error
@@ -225,7 +226,7 @@ class PolicyServer:
     def _probe(self) -> None:
         """Raise an error unless the server could accept a connection and start a check. Any thread may call this."""
         os.close(os.eventfd(0, os.EFD_CLOEXEC))  # A connection needs a free descriptor.
-        self._greylist._probe()  # noqa: SLF001
+        self._intake.probe()
 
     def _post(self, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
         """Pass the answers of a batch to the server's thread. Any thread may call this."""
@@ -322,7 +323,7 @@ class PolicyServer:
 
     def _needs_cluster(self, mail: Mail) -> bool:
         try:
-            return self._greylist._needs_record(mail)  # noqa: SLF001
+            return self._intake.needs_record(mail)
         except Exception:  # noqa: BLE001 - `_submit` meets the same error, and handles it.
             return False
 
@@ -336,7 +337,7 @@ class PolicyServer:
         end = batch.asked_at + self._patience * GREYLIST_SHARE
         try:
             # The server keeps the deadline and logs by itself, because its answer may be another one than the verdict.
-            self._greylist._submit_unwatched(partial(self._post, batch), [*checks.values()], end)  # noqa: SLF001
+            self._intake.submit(partial(self._post, batch), [*checks.values()], end)
         except RaftclusterError as error:
             self._post(batch, range(len(checks)), [error] * len(checks))
         except Exception as error:  # noqa: BLE001 - it is logged
@@ -398,7 +399,7 @@ class PolicyServer:
         try:
             self._greylist.decided_many(mails, verdicts, SOURCE)
         except Exception as error:  # noqa: BLE001 - it is logged
-            self._count_unanswered("error", len(answered))
+            self._intake.count_unanswered("error", len(answered))
             for connection in answered:
                 connection.unsent = b""
                 self._poller.fail(connection, error)

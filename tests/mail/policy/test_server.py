@@ -519,7 +519,7 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
 ) -> None:
     logged, batches = [], []
     server = serve(host, f"unix:{tmp_path}/s", deadline=30, decided=lambda mail, *_: logged.append(mail.sender))
-    server._greylist._submit_unwatched = lambda callback, mails, end: batches.append((callback, mails))
+    server._intake.submit = lambda callback, mails, end: batches.append((callback, mails))
     with ExitStack() as stack:
         clients = {name: stack.enter_context(PolicyClient(server.address)) for name in "abcd"}
         requests = [request(sender="a"), request(sender="b").replace(b"\n", b"\r\n"), request(sender="c")]
@@ -537,8 +537,8 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
 
 def test_a_mail_that_fails_its_batch_ends_only_its_connection(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
     server = serve(host, f"unix:{tmp_path}/s")
-    submit = server._greylist._submit_unwatched
-    server._greylist._submit_unwatched = lambda callback, mails, end: submit(
+    submit = server._intake.submit
+    server._intake.submit = lambda callback, mails, end: submit(
         callback, [mail for mail in mails if 1 / len(mail.sender)], end
     )
     with PolicyClient(server.address) as failing, PolicyClient(server.address) as other:

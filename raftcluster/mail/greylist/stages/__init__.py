@@ -25,6 +25,7 @@ check comes to `Collector.submit` from `Greylist.check` or `Greylist.submit`, wh
 The stages have these helpers:
 
 * `allowed_clients` tells stage 2 which client networks have earned a pass without a wait.
+* `intake` is the interface through which the policy server and the health probes use stages 1 to 4.
 * `collector` joins single checks into one batch between stages 2 and 3.
 * `verdicts` words the outcomes of stage 3.
 * `overdue` keeps the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.

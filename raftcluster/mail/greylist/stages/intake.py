@@ -1,0 +1,75 @@
+"""The interface through which the policy server and the health probes use the pipeline. Not part of the public API.
+
+It covers stages 1 to 4. The policy server does the work of stage 5 itself, because its answer to Postfix can differ
+from the verdict: it enforces its own deadline, and logs what it actually answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
+
+from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.settings.known import KnownSettings
+from raftcluster.mail.greylist.stages.answer_sheet import OnAnswers
+from raftcluster.mail.greylist.stages.pipeline import Pipeline
+from raftcluster.mail.greylist.stages.stage1_screen import Screen
+from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
+
+_PROBE_MAIL: Final = Mail("192.0.2.1", "unknown", "probe@raftcluster.invalid", "probe@raftcluster.invalid", None)
+
+
+class _IntakeOwner(Protocol):
+    """A `Greylist`, which keeps its intake in a private attribute because its public names are released API."""
+
+    _intake: CheckIntake
+
+
+class CheckIntake:
+    """Entry point to the pipeline for callers that enforce the deadline and log the verdicts themselves.
+
+    May be called from any thread.
+    """
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        screen: Screen,
+        settings: KnownSettings,
+        *,
+        catch_up: Callable[[], SettingsRevision],
+        probe_log: Callable[[], None],
+        count_unanswered: CountUnanswered,
+    ) -> None:
+        """`catch_up` returns the settings for a check. `probe_log` passes an empty list of verdicts to the mail log."""
+        self._pipeline = pipeline
+        self._screen = screen
+        self._settings = settings
+        self._catch_up = catch_up
+        self._probe_log = probe_log
+        self.count_unanswered = count_unanswered
+        """Counts requests that received no verdict, given the reason and their number."""
+
+    @staticmethod
+    def of(greylist: _IntakeOwner) -> CheckIntake:
+        """Return the intake of a `Greylist`."""
+        return greylist._intake  # noqa: SLF001 - See `_IntakeOwner`.
+
+    def submit(self, on_answers: OnAnswers, mails: Sequence[Mail], end: float) -> None:
+        """Start checking `mails`, and pass their answers to `on_answers` as `Pipeline.start` describes.
+
+        The verdicts are not logged. If the node hangs, no answer may come by `end`, and the caller must supply one.
+        """
+        batch, sorted_out = self._pipeline.prepare(self._catch_up(), mails)
+        self._pipeline.start(batch, sorted_out, on_answers, end)
+
+    def needs_record(self, mail: Mail) -> bool:
+        """Return True unless the mail is invalid or exempt, or may be exempt after a DNS lookup."""
+        batch, _ = self._screen.screen(self._settings.known or SettingsRevision(0, {}), [mail])
+        return bool(batch.mails)
+
+    def probe(self) -> None:
+        """Run the stages of a check that leave no record, count or log entry. Raises what a check would raise."""
+        self._pipeline.prepare(self._catch_up(), [_PROBE_MAIL])
+        self._probe_log()
