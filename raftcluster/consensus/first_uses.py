@@ -13,6 +13,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
+from raftcluster.consensus.capabilities import has_methods
 from raftcluster.consensus.operations import Operation, Ring, decode_operation, entry_operations, split_ids
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
@@ -65,7 +66,7 @@ class FirstUses:
         A machine has methods if its attribute `_has_methods` says that each command is a list that begins with the name
         of one. The commands of other machines may begin with an argument, so only the machine itself is compared.
         """
-        self._with_methods = {machine.name for machine in machines if getattr(machine, "_has_methods", False)}
+        self._with_methods = {machine.name for machine in machines if has_methods(machine)}
         self._uses_in.cache_clear()
 
     def keep(self, index: int, command: bytes) -> None:

@@ -17,6 +17,7 @@ from typing import Any
 from raftcluster.codec import Value, unpack
 from raftcluster.config.machine import ConfigMachine
 from raftcluster.consensus.applier import Applier
+from raftcluster.consensus.capabilities import has_methods
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.extension import Extension
@@ -68,7 +69,7 @@ class MachineSet:
         """The extensions that limit how far a single host's clock is trusted."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
-        if any(getattr(each.old, "_has_methods", False) and each.new is not None for each in self.migrations):
+        if any(has_methods(each.old) and each.new is not None for each in self.migrations):
             self.default_features.append(PINS_FEATURE)  # A replicated class has a next version.
         self._migration_features = [each.feature for each in self.migrations]
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
