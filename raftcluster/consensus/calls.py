@@ -1,4 +1,4 @@
-"""Groups the commands of waiting callers into operations, and passes each caller its result."""
+"""Batching of callers' commands into operations, and delivery of each result to its caller."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from raftcluster.internal.host import Completion, Errors
 log = logging.getLogger("raftcluster.node")
 
 WHEEL_SECONDS: Final = 0.02
-"""The runtime's timer wheel advances in steps of this length. Calls time out up to one step late, and never early."""
+"""Resolution of the runtime's timer wheel. Calls time out up to one step late, and never early."""
 
-# A request takes `_FIELDS` places in the flat list `Requests.fields`, in this order.
+# A request occupies `_FIELDS` consecutive items of the flat list `Requests.fields`, in this order.
 _MACHINE: Final = 0
 _COMMAND: Final = 1
 _CALLBACK: Final = 2
@@ -34,18 +34,18 @@ _value_of = itemgetter(VALUE)
 
 
 class Submission(NamedTuple):
-    """Holds commands to one machine that share one deadline."""
+    """A group of commands for one machine that share a deadline."""
 
     machine: str
     commands: list[Value]
     ids: list[Any]
-    """Holds for each command the id that its caller has chosen, or None."""
+    """For each command, the request id that its caller chose, or None."""
     deadline: float
-    """The callers wait until this time of `time.monotonic`."""
+    """When the callers stop waiting, in `time.monotonic` seconds."""
     on_outcome: Callable[[int, list[Value], Errors], None]
-    """Receives `start`, a value for each command, and the errors by the position of their commands."""
+    """Called with `start`, a value for each command, and the errors by command position."""
     start: int = 0
-    """If this is a part of a larger submission, its first command has this position there."""
+    """Position of the first command within the larger submission that this one is a part of, if any."""
 
     def parts(self, size: int) -> Iterator[Submission]:
         """Yield the same commands in order, in parts of at most `size` commands."""
@@ -55,7 +55,7 @@ class Submission(NamedTuple):
             yield Submission(self.machine, commands, ids, self.deadline, self.on_outcome, self.start + at)
 
     def preceded_by(self, command: Value) -> Submission:
-        """Return the same submission with one more command in front, whose outcome no caller gets."""
+        """Return a copy of this submission with `command` prepended. The outcome of that command is discarded."""
 
         def on_outcome(start: int, values: list[Value], errors: Errors) -> None:
             self.on_outcome(start, values[1:], {at - 1: error for at, error in errors.items() if at > 0})
@@ -68,7 +68,7 @@ class Submission(NamedTuple):
         self.complete([None] * count, {at: copy(error) for at in range(count)})
 
     def complete(self, values: list[Value], errors: Errors) -> None:
-        """Pass the outcome to the callers. An error in their callback is only logged."""
+        """Pass the outcome to the callers. An exception from their callback is logged, not raised."""
         try:
             self.on_outcome(self.start, values, errors)
         except BaseException:
@@ -76,13 +76,13 @@ class Submission(NamedTuple):
 
 
 class Requests:
-    """Collects single commands until the tick thread takes them. Any thread may use it."""
+    """A buffer of single commands that wait for the tick thread. May be used from any thread."""
 
     def __init__(self) -> None:
         self.fields: list[Any] = []
-        """To add a request, extend this list by (machine, command, callback, id, deadline), which is atomic.
+        """To add a request, extend this list with (machine, command, callback, id, deadline). `extend` is atomic.
 
-        The list is flat so that its columns are slices, and the garbage collector has no object per request to visit.
+        The list is flat so that its columns are slices, and the garbage collector has no per-request object to visit.
         """
         self._taking = threading.Lock()
 
@@ -90,13 +90,13 @@ class Requests:
         """Remove all requests, and return them grouped into submissions."""
         with self._taking:
             fields = self.fields[:]
-            del self.fields[: len(fields)]  # Another thread may have added more meanwhile, and that stays.
+            del self.fields[: len(fields)]  # Keep what another thread added in the meantime.
         if not fields:
             return []
         machines = fields[_MACHINE::_FIELDS]
         ids = fields[_ID::_FIELDS]
         deadlines = fields[_DEADLINE::_FIELDS]
-        # As a rule all requests form one group, and this test finds that out without a loop in Python.
+        # Usually all requests form one group. This test detects that without a Python loop.
         if (
             machines.count(machines[0]) == len(machines)
             and (all(ids) or not any(ids))
@@ -107,9 +107,9 @@ class Requests:
 
 
 def _groups(fields: list[Any]) -> list[list[Any]]:
-    """Split the fields of requests into groups that have the same machine and the same step of the timer wheel.
+    """Split the fields of requests into groups that have the same machine and the same slot of the timer wheel.
 
-    Requests with an id keep their order, so they share a group only with their neighbours among those with an id.
+    Requests with an id must keep their order, so only consecutive ones (ignoring those without an id) share a group.
     """
     groups: dict[object, list[Any]] = {}
     run_number = 0
@@ -126,7 +126,7 @@ def _groups(fields: list[Any]) -> list[list[Any]]:
 
 
 def submission_of(fields: list[Any]) -> Submission:
-    """Return one submission for the fields of a group of requests. It has the latest of their deadlines."""
+    """Build one submission from the fields of a group of requests, with the latest of their deadlines."""
     commands = fields[_COMMAND::_FIELDS]
     ids = fields[_ID::_FIELDS]
     deadline = max(fields[_DEADLINE::_FIELDS])
@@ -135,7 +135,7 @@ def submission_of(fields: list[Any]) -> Submission:
 
 
 def _complete_each(callbacks: Sequence[Completion], start: int, values: list[Value], errors: Errors) -> None:
-    """Call the callback of each request with its own outcome. One that fails does not affect the others."""
+    """Call each request's callback with its own outcome. A callback that raises does not affect the others."""
     for at, value in enumerate(values):
         try:
             callbacks[start + at](value, errors.get(at) if errors else None)
@@ -144,19 +144,19 @@ def _complete_each(callbacks: Sequence[Completion], start: int, values: list[Val
 
 
 class Calls:
-    """Stands for the callers of a submission that is sent as one operation. Runs on the tick thread."""
+    """The callers of a submission that is sent as one operation. Runs on the tick thread."""
 
     def __init__(
         self, ident: bytes, submission: Submission, submit_index: int, applier: Applier, *, is_unresolved: bool = False
     ) -> None:
-        """`ident` and `submit_index` are those of the operation. `applier` knows more than its results say."""
+        """`ident` and `submit_index` are the operation's. `applier` supplies exception messages and first uses."""
         self._applier = applier
         self.ident = ident
         self.submit_index = submit_index
         self.submission: Submission | None = submission
-        """This becomes None with the answer. The timer wheel then still holds this object, but none of the callers."""
+        """None once answered, so that the timer wheel, which still holds this object, does not keep callers alive."""
         self.is_unresolved = is_unresolved
-        """This is true if an earlier attempt with this id has an unknown outcome.
+        """Whether an earlier attempt with this id has an unknown outcome.
 
         That attempt may have been applied, so these callers must never be told that their command was not.
         """
@@ -179,7 +179,7 @@ class Calls:
             self._complete(submission, self._own_results(submission, results))
 
     def _own_results(self, submission: Submission, results: list[Result]) -> list[Result]:
-        """Return `results`, with a rejection in place of each that belongs to another machine or method."""
+        """Return `results`, with a rejection in place of each whose id was first used for another machine or method."""
         first_uses = self._applier.first_uses
         if not any(submission.ids) or first_uses.is_just_executed(self.ident, submission.machine, submission.commands):
             return results

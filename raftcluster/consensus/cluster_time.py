@@ -1,24 +1,25 @@
-"""Keeps cluster time, the clock by which state machines measure delays and lifetimes. It is no host's wall clock.
+"""Cluster time: the clock by which state machines measure delays and lifetimes. It is not any host's wall clock.
 
-Every append carries the leader's cluster time. Each node notes it together with its own CLOCK_BOOTTIME, which no
-administrator sets and which runs on while a host is suspended. The leader advances the time by the boot time that has
-elapsed, and its successor continues from the last time that it heard. Wall clocks only steer: the rate changes by at
-most 5 % to follow the lower median of a quorum's wall clocks, so the wall clock of one host decides nothing.
+Every append carries the leader's cluster time. Each node records it together with its own CLOCK_BOOTTIME, which no
+administrator can set and which keeps running while a host is suspended. The leader advances cluster time by the elapsed
+boot time, and its successor continues from the last time that it heard. Wall clocks only steer: the rate is slewed by
+at most 5% toward the lower median of a quorum's wall clocks, so no single host's wall clock decides anything.
 
 Stamps in the log never decrease, and a change of leader shifts them by at most one message delay:
 
-1. A leader stamps max(noted + elapsed, last stamp in its own log).
-2. Within a term a follower notes max(heard, noted + 0.95 x elapsed), since messages may arrive late or twice.
+1. A leader stamps max(recorded + elapsed, last stamp in its own log).
+2. Within a term, a follower records max(heard, recorded + 0.95 x elapsed), since messages may arrive late or twice.
 3. A restarted leader stamps nothing until a quorum has answered. It continues from the time of the latest term that the
-   quorum knows, and from the median of wall clocks only if none of them knows the time.
-4. Wall clocks are read when their message leaves, not when it is queued.
+   quorum knows, and from the median of the wall clocks only if no member of the quorum knows the time.
+4. Wall clocks are read when their message is sent, not when it is queued.
 
-A lone voter is a quorum, so a median far ahead counts only as far as a second host's clock confirms it. Without that, a
-restarted leader *holds the time back*: it continues from the last stamp, as if the cluster had never been off. The time
-then jumps once, when the clock is set right, or when a second host or the operator confirms it.
-`internal.time_jumps` says how far is far. A cluster of one that has nothing precious to lose always believes its clock.
+A lone voter is a quorum, so a median that is far ahead counts only as far as a second host's clock confirms it. Without
+that confirmation, a restarted leader *holds the time back*: it continues from the last stamp, as if the cluster had
+never been down. The time then jumps once, when the clock is corrected, or when a second host or the operator confirms
+it. `internal.time_jumps` defines how far is far. A single-node cluster with no valuable data to lose always trusts its
+clock.
 
-Times are milliseconds as floats here, while a stamp in the log is an integer.
+Times here are float milliseconds, whereas a stamp in the log is an integer.
 """
 
 from __future__ import annotations
@@ -30,76 +31,76 @@ from raftcluster.internal import limits
 from raftcluster.internal.time_jumps import BELIEVED_MS, unconfirmed_ms
 
 FRESH_MS = 5_000.0
-"""A peer's wall clock counts towards the median for this long."""
+"""How long a peer's wall clock reading counts toward the median."""
 CEILING_MS = float(limits.TIME_MS)
-"""Time stops here, so that messages stay valid, and stamps can be stored, whatever time a peer sends."""
+"""Upper bound of cluster time. It keeps messages valid and stamps storable, whatever time a peer sends."""
 STEER_MS = 100.0
-"""A leader chooses the rate at most this often, however many entries it stamps."""
+"""Minimum interval between a leader's rate adjustments, however many entries it stamps."""
 CORRECTION_MS = 5_000.0
-"""The rate is chosen to close the gap to the median in this time, as far as `limits.CLOCK_SLEW` allows."""
+"""Time in which the rate is meant to close the gap to the median, as far as `limits.CLOCK_SLEW` allows."""
 IDLE_STAMP_MS = 3_600_000
-"""An idle leader stamps an empty entry at this interval, so that the last stamp tells when the cluster last ran."""
+"""Interval at which an idle leader stamps an empty entry, so that the last stamp shows when the cluster last ran."""
 
 
 class Known(NamedTuple):
-    """Holds a node's estimate of cluster time, as an acknowledgement carries it."""
+    """A node's estimate of cluster time, as carried by an acknowledgment."""
 
     time: float
     term: int
-    """The time was heard in this term. The estimate from the latest term is the best."""
+    """Term in which the time was heard. The estimate from the latest term is the best."""
 
 
 class _PeerClocks(NamedTuple):
-    """Holds the clocks that a peer has sent with an acknowledgement."""
+    """The clock readings that a peer sent with an acknowledgment."""
 
     wall: float
     received_at: float
-    """The acknowledgement arrived at this boot time of this host."""
+    """This host's boot time when the acknowledgment arrived."""
     term: int
     known: Known | None
 
 
 class ClusterTime:
-    """Keeps one node's estimate of cluster time. Runs on the tick thread."""
+    """One node's estimate of cluster time. Runs on the tick thread."""
 
     def __init__(self, boot: Callable[[], float], wall: Callable[[], float], disabled: Collection[str] = ()) -> None:
-        """`boot` and `wall` return this host's clocks in milliseconds. `disabled` names guards that a test omits."""
+        """`boot` and `wall` return this host's clocks in milliseconds. Tests turn guards off with `disabled`."""
         self._boot = boot
         self.wall = wall
         self._disabled = frozenset(disabled)
+        # Cluster time at `_noted_at`, or None until this node learns the time.
         self._time: float | None = None
-        """This was the cluster time at `_noted_at`. It is None until this node learns the time."""
+        # Boot time at which `_time` was recorded.
         self._noted_at = 0.0
-        """At this boot time `_time` was noted."""
+        # Term that `_time` comes from.
         self._term = -1
-        """`_time` comes from this term."""
+        # Last term in which this node issued a stamp as leader.
         self._stamped_term = -1
-        """This is the last term in which this node has stamped, as its leader."""
+        # Speed of cluster time relative to boot time since `_noted_at`. Always 1 on a follower.
         self._rate = 1.0
-        """Since `_noted_at`, cluster time runs this many times as fast as boot time. A follower's rate is 1."""
+        # Each peer's latest clock readings.
         self._peer_clocks: dict[str, _PeerClocks] = {}
-        """Maps each peer to the clocks that it has sent last."""
+        # True while this leader's time omits the cluster's downtime.
         self._is_held_back = False
-        """This is True while this leader's time leaves out how long the cluster was off."""
         self.awaits_log = False
-        """This is True while this leader must apply its log before it can tell whether to believe its clock."""
+        """True while this leader must apply its log before it can decide whether to trust its clock."""
         self.can_jump: Callable[[], bool] = lambda: True
-        """Time that was held back waits with its jump until this returns True."""
+        """Returns whether time that was held back may jump forward now."""
         self.believed_ms: Callable[[], float] = lambda: BELIEVED_MS
-        """Returns how far one clock may move the time ahead, according to the applied tables."""
+        """Returns how far a single clock may advance the time, according to the applied tables."""
         self.has_applied_all: Callable[[], bool] = lambda: True
-        """Returns True if the applied tables have all that is in the log."""
+        """Returns True if every entry in the log has been applied."""
         self.on_held_back: Callable[[float], None] = lambda lag: None
-        """This is called with the milliseconds by which a restarted leader holds the time back."""
+        """Called with the number of milliseconds by which a restarted leader holds the time back."""
 
     def _elapsed(self) -> float:
         return self._boot() - self._noted_at
 
     def _extrapolate(self) -> float:
-        """Return the noted time plus what has passed since.
+        """Return the recorded time plus the time elapsed since.
 
-        The rate holds only for the time that it takes to close the gap. Otherwise a leader that was cut off for an hour
-        would be three minutes off when it returns.
+        The rate applies only for as long as it takes to close the gap. Otherwise a leader that was partitioned for an
+        hour would be three minutes off when it returns.
         """
         assert self._time is not None
         elapsed = self._elapsed()
@@ -119,10 +120,10 @@ class ClusterTime:
         """
         return None if self._time is None else min(self._extrapolate(), CEILING_MS)
 
-    # A follower uses the following methods.
+    # Follower side.
 
     def follow(self, term: int, time: float) -> None:
-        """Note the `time` that an append of `term` has carried."""
+        """Record the `time` carried by an append of `term`."""
         if self._time is not None and term == self._term and "late_time" not in self._disabled:
             slowest_course = self._time + self._elapsed() * (1 - limits.CLOCK_SLEW)
             time = max(time, slowest_course)
@@ -131,27 +132,27 @@ class ClusterTime:
         self._is_held_back = False
 
     def known(self) -> Known | None:
-        """Return the estimate to send with an acknowledgement, or None if this node has none."""
+        """Return the estimate to send with an acknowledgment, or None if this node has none."""
         now = self.now()
         return None if now is None else Known(now, self._term)
 
-    # A leader uses the following methods.
+    # Leader side.
 
     def note_clocks(self, peer: str, term: int, wall: float, known: Known | None) -> None:
-        """Note the wall clock and the estimate with which `peer` has acknowledged an append of `term`."""
+        """Record the wall clock and the estimate that `peer` sent when it acknowledged an append of `term`."""
         self._peer_clocks[peer] = _PeerClocks(wall, self._boot(), term, known)
 
     def stamp(self, term: int, last: float, voters: Collection[str], me: str) -> float | None:
-        """Return the stamp for an entry of `term`, or None while the time is unknown. This also steers the rate.
+        """Return the stamp for an entry of `term`, or None while the time is unknown. Also adjusts the rate.
 
-        `last` is the greatest stamp in this node's log and tables, and `me` is this node's id among the `voters`.
+        `last` is the highest stamp in this node's log and tables, and `me` is this node's id among the `voters`.
         """
         if self._time is None and not self._learn(term, last, voters, me):
             return None
         if self._stamped_term == term and self._elapsed() < STEER_MS:
             return self.now()
         time = self._extrapolate()
-        if self._stamped_term != term:  # This is the first stamp of the term.
+        if self._stamped_term != term:  # First stamp of the term.
             self._stamped_term = term
             self._rate = 1.0
             if "time_floor" not in self._disabled:
@@ -170,7 +171,7 @@ class ClusterTime:
         return self._time
 
     def jump(self, time: float) -> None:
-        """Move ahead to `time`, which the operator has confirmed."""
+        """Jump forward to `time`, which the operator has confirmed."""
         self._is_held_back = False
         self._note(max(time, self._extrapolate()), self._term)
 
@@ -181,9 +182,9 @@ class ClusterTime:
         return 0.0 if median is None or now is None else median - now
 
     def skews(self, term: int, voters: Collection[str], me: str) -> dict[str, float]:
-        """Return for each node the milliseconds by which its wall clock is ahead of the quorum's median.
+        """Return, for each node, the milliseconds by which its wall clock is ahead of the quorum's median.
 
-        The result is empty unless a quorum of the `voters` has lately answered in `term`.
+        The result is empty unless a quorum of the `voters` has recently answered in `term`.
         """
         median = self._median(term, voters, me)
         if median is None:
@@ -192,11 +193,11 @@ class ClusterTime:
         return {node: wall - median for node, wall in walls.items()}
 
     def _peer_walls(self, term: int) -> dict[str, float]:
-        """Return what the wall clocks of the peers show by now, whether they vote or not."""
+        """Return the peers' wall clocks extrapolated to now, including those of non-voters."""
         return {peer: clocks.wall + self._boot() - clocks.received_at for peer, clocks in self._fresh(term).items()}
 
     def _confirmed(self, median: float, time: float, term: int) -> float | None:
-        """Return how far cluster time may follow the `median` from `time`, or None if a second clock is lacking."""
+        """Return the time to steer toward from `time`, at most `median`, or None if no second clock confirms it."""
         if not unconfirmed_ms(time, median) or median - time <= self.believed_ms():
             return median
         walls = sorted([self.wall(), *self._peer_walls(term).values()])
@@ -205,7 +206,7 @@ class ClusterTime:
         return min(median, walls[-2])
 
     def _fresh(self, term: int) -> dict[str, _PeerClocks]:
-        """Return the clocks of the peers that have lately answered in `term`."""
+        """Return the clock readings of the peers that have recently answered in `term`."""
         now = self._boot()
         return {
             peer: clocks
@@ -227,7 +228,7 @@ class ClusterTime:
         return sorted(walls)[(len(walls) - 1) // 2]
 
     def _learn(self, term: int, last: float, voters: Collection[str], me: str) -> bool:
-        """Set the time from the answers of a quorum. Returns False if it is too early for that."""
+        """Initialize the time from the answers of a quorum. Returns False if that is not possible yet."""
         median = self._median(term, voters, me)
         if median is None:
             return False
@@ -244,7 +245,7 @@ class ClusterTime:
             is_new_cluster = last <= 0
             is_only_clock = not self._peer_walls(term)
             if not is_new_cluster and is_only_clock and unconfirmed_ms(last, median) and not self.has_applied_all():
-                self.awaits_log = True  # After a crash, its end may hold what a wrong clock would delete.
+                self.awaits_log = True  # After a crash, the log's tail may hold data that a wrong clock would delete.
                 return False
             goal = median if is_new_cluster else self._confirmed(median, last, term)
             self._is_held_back = goal is None

@@ -1,4 +1,4 @@
-"""Measures how far the copies of the tables have got that a node sends or receives."""
+"""Progress tracking for the copies of the tables that a node sends or receives."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class _Step(NamedTuple):
 
 
 class CopyProgress:
-    """Describes one copy. The thread that does the work updates it, and any thread may read it."""
+    """The progress of one copy. The thread that does the work updates it, and any thread may read it."""
 
     def __init__(self, member: str, clock: Callable[[], float] = time.monotonic) -> None:
         """`member` is the name of the member at the other end."""
@@ -26,22 +26,22 @@ class CopyProgress:
         self._step: _Step | None = None
 
     def begin(self, step: CopyStep, total_bytes: int | None) -> None:
-        """Begin the next step. `total_bytes` may be an estimate, or None if there is none."""
+        """Start the next step. `total_bytes` may be an estimate, or None if the size is unknown."""
         self._step = _Step(step, self._clock(), 0, total_bytes)
 
     def advance(self, done_bytes: int) -> None:
-        """Note that the present step has handled `done_bytes` so far."""
+        """Record that the current step has processed `done_bytes` so far."""
         assert self._step is not None
         self._step = self._step._replace(done_bytes=done_bytes)
 
     def row(self) -> CopyRow | None:
-        """Return the copy's row for the status, or None if it has not begun."""
+        """Return the copy's row for the node's status, or None if the copy has not started."""
         step = self._step
         if step is None:
             return None
         total_bytes = step.total_bytes
         if total_bytes is not None and total_bytes < step.done_bytes:
-            total_bytes = None  # The estimate has proved too low.
+            total_bytes = None  # The estimate was too low.
         seconds_left = None
         if total_bytes is not None and step.done_bytes:
             seconds_per_byte = (self._clock() - step.began_at) / step.done_bytes

@@ -1,15 +1,16 @@
-"""Decides when a node campaigns and when it votes (Raft's dissertation, sections 4.2.3 and 9.6).
+"""Election rules: when a node campaigns and when it votes (Raft dissertation, sections 4.2.3 and 9.6).
 
-A node raises the term only after a majority has said that it would get their votes. This is the *pre-vote*. Also, nodes
-give no vote while they hear a leader. So a node that was cut off, or removed, does not depose a healthy leader.
+A node increments its term only after a majority has confirmed that it would get their votes. This is the *pre-vote*. In
+addition, a node grants no vote while it hears from a leader (leader stickiness). A node that was partitioned or removed
+therefore does not depose a healthy leader.
 
-A leader whose majority has been answering late does not count as heard. All followers notice such a leader by the same
-append, and ask for pre-votes at once. So that they do not split the vote, only the one with the longest log goes on,
-and among equals the one with the greatest id.
+A leader whose majority has been answering late does not count as heard. All followers detect such a leader from the
+same append, and request pre-votes simultaneously. To avoid a split vote, only the one with the longest log continues,
+and the greatest id breaks a tie.
 
-At a distance a follower waits long for a silent leader, because packets may have been lost. That wait ends early once
-the leader's links to a majority of the voters have closed, as they do when its process dies. One closed link proves
-nothing, because it may return.
+On a high-latency link, a follower waits a long time for a silent leader, because packets may have been lost. That wait
+ends early once the leader's links to a majority of the voters have closed, as they do when its process dies. A single
+closed link proves nothing, because it may reconnect.
 """
 
 from __future__ import annotations
@@ -22,17 +23,18 @@ from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.internal import limits
 
 NEVER = float("-inf")
-"""This is the time of something that has not happened yet. It lies infinitely far back."""
+"""Timestamp of an event that has not happened yet: infinitely far in the past."""
 PROBE = 0
-"""A pre-vote with this round number is a *probe*, which leads to no election.
+"""Round number that marks a pre-vote as a *probe*, which never leads to an election.
 
-A voter that grants a probe shows that it hears the sender, but no leader. A probe is sent in two cases: in reply to a
-pre-vote by a voter that still hears the leader, and unasked by a distant follower whose link to the leader has closed.
+By granting a probe, a voter shows that it hears the sender but no leader. A probe is sent in two cases: by a voter that
+still hears the leader, in reply to a pre-vote; and unsolicited, by a distant follower whose link to the leader has
+closed.
 """
 
 
 class Election:
-    """Handles one node's pre-votes and votes. Runs on the tick thread."""
+    """One node's handling of pre-votes and votes. Runs on the tick thread."""
 
     def __init__(
         self,
@@ -47,11 +49,11 @@ class Election:
     ) -> None:
         """`linked` is the guard's own set of linked peers, and `tell_term(peer)` sends a peer the current term.
 
-        A leader counts as heard for `sticky_seconds` after each of its appends. `is_sticky` and `has_tie_break` say
-        whether the guards `sticky` and `tie_break` are on.
+        A leader counts as heard for `sticky_seconds` after each of its appends. `is_sticky` and `has_tie_break` specify
+        whether the guards `sticky` and `tie_break` are enabled.
 
-        `sticky_seconds` do not grow with the distance. Otherwise a far voter would hold up the election of a near one
-        that has long seen its leader fail.
+        `sticky_seconds` does not grow with the distance. Otherwise a distant voter would delay the election of a nearby
+        one that saw its leader fail long ago.
         """
         self._engine = engine
         self._send = ports.send
@@ -63,30 +65,30 @@ class Election:
         self._is_sticky = is_sticky
         self._has_tie_break = has_tie_break
         self.leader_heard_at = NEVER
-        """At this time the last append of a current leader arrived."""
+        """When the last append from a current leader arrived."""
         self.transfer_term = -1
-        """The leader of this term has asked this node to campaign at once."""
+        """Term whose leader asked this node to campaign immediately."""
+        # Term in which a candidate requested votes as the target of a leadership transfer.
         self._handed_over_term = -1
-        """A candidate has asked for votes in this term because its leader had asked it to take over."""
+        # Since when every append has reported that the leader's majority answers late.
         self._late_since: float | None = None
-        """Since this time every append has said that the leader's majority answers late."""
+        # Start of the latest unbroken series of granted probes.
         self._first_probe_at = NEVER
-        """At this time the latest unbroken series of granted probes began."""
+        # When a probe from this node was last granted.
         self._last_probe_at = NEVER
-        """At this time a probe of this node was last granted."""
+        # Current pre-vote round. Only grants for this round count, so incrementing it invalidates all earlier ones.
         self._round = 0
-        """Only grants for this round of pre-votes count. Raising it lets all earlier grants lapse."""
+        # Voters that granted this node's last round.
         self._grants: set[str] = set()
-        """These voters have granted this node's last round."""
+        # Last term in which this node abandoned its round in favor of another voter's.
         self._withdrawn_term = -1
-        """This is the last term in which this node gave up its round in favour of another voter's."""
+        # When this node last abandoned its round.
         self._withdrawn_at = NEVER
-        """This is the time at which this node last gave up its round."""
         # When each voter, including this node, was last known to have lost its link to the leader.
         self._link_lost_at: dict[str, float] = {}
 
     def on_append(self, *, is_late: bool) -> None:
-        """Note an append of the current leader. `is_late` says that the leader's majority answers late."""
+        """Record an append from the current leader. `is_late` is True if the leader's majority answers late."""
         self.leader_heard_at = self._now()
         if not is_late:
             self._late_since = None
@@ -94,7 +96,7 @@ class Election:
             self._late_since = self.leader_heard_at
 
     def on_link_down(self, peer: str) -> None:
-        """Tell the other voters if `peer` is the leader, and the distance has lengthened the wait for it."""
+        """Probe the other voters if `peer` is the leader and the distance has lengthened the election timeout."""
         engine = self._engine
         shortest_wait, _ = engine.timeouts.election
         if peer == engine.leader and shortest_wait > self._sticky_seconds and engine.me in engine.journal.voters():
@@ -107,19 +109,19 @@ class Election:
         engine = self._engine
         if not self._link_lost_at or engine.leader is None or engine.leader in self._linked or self._is_leader_heard():
             return False
-        # The report of a voter that is nearer to the leader may overtake the leader's last append.
+        # The report of a voter that is closer to the leader may overtake the leader's last append.
         since = self.leader_heard_at - self._sticky_seconds
         lost = {voter for voter, lost_at in self._link_lost_at.items() if lost_at >= since}
         return engine.me in lost and self._is_majority(lost & engine.others)
 
     @property
     def is_leader_slow(self) -> bool:
-        """Return True if the leader's majority has been answering late for `limits.STALL_SECONDS`."""
+        """Whether the leader's majority has been answering late for `limits.STALL_SECONDS`."""
         return self._late_since is not None and self.leader_heard_at - self._late_since >= limits.STALL_SECONDS
 
     @property
     def is_handed_over(self) -> bool:
-        """Return True if the current term has begun at the request of the previous leader."""
+        """Whether the current term started with a leadership transfer from the previous leader."""
         return self._engine.term in (self.transfer_term + 1, self._handed_over_term)
 
     def is_leader_missed(self, now: float) -> bool:
@@ -134,9 +136,9 @@ class Election:
         return self._is_sticky and (self._engine.is_leader or self._is_leader_heard())
 
     def on_vote_request(self, peer: str, message: Message) -> None:
-        """Pass a candidate's request to the engine, which decides on the vote.
+        """Pass a candidate's vote request to the engine, which decides on the vote.
 
-        While a leader is heard, the request is ignored, unless that leader has asked the candidate to take over.
+        While a leader is heard, the request is ignored, unless it is part of a leadership transfer.
         """
         if not message.get("transfer") and self._is_refusing_votes():
             return
@@ -148,10 +150,10 @@ class Election:
         self._engine.receive(peer, message)
 
     def start_pre_vote(self) -> bool:
-        """Ask the linked voters for pre-votes. Returns True if this node is a majority alone, and so needs none."""
+        """Request pre-votes from the linked voters. Returns True if this node alone is a majority, and needs none."""
         self._round += 1
         self._grants = set()
-        # Just after this node has withdrawn, the other voter's request for votes is under way.
+        # Right after this node has withdrawn, the other voter's vote request is already in flight.
         if self._now() - self._withdrawn_at >= limits.HEARTBEAT_SECONDS:
             for peer in sorted(self._engine.others & self._linked):
                 self._ask(peer, self._round)
@@ -169,13 +171,13 @@ class Election:
         self._send(peer, request)
 
     def _is_majority(self, others: set[str]) -> bool:
-        """Return True if these voters and this node are a majority."""
+        """Return True if the voters `others` and this node together form a majority."""
         votes = len(others) + 1
         voters = len(self._engine.others) + 1
         return 2 * votes > voters
 
     def on_pre_vote(self, peer: str, message: Message) -> None:
-        """Grant the request if `peer` would get this node's vote."""
+        """Grant the pre-vote if `peer` would get this node's vote."""
         engine = self._engine
         if message["term"] <= engine.term:
             self._tell_term(peer)
@@ -184,14 +186,14 @@ class Election:
             return
         is_probe = message["round"] == PROBE
         if is_probe and engine.leader is not None and peer in engine.others:
-            self._link_lost_at[peer] = self._now()  # The probe is unasked: a node in a pre-vote knows no leader.
+            self._link_lost_at[peer] = self._now()  # It is unsolicited: a node in a pre-vote knows no leader.
         if self._is_refusing_votes():
-            # This node hears a leader that the peer seems to miss. A probe finds out whether the peer hears this node.
+            # This node hears a leader that the peer apparently does not. Probe whether the peer hears this node.
             if not is_probe and peer in engine.others and not engine.is_leader:
                 self._ask(peer, PROBE)
             return
         if is_probe and self._is_receiving():
-            return  # This node's line is slow, and another leader would only begin the long message again.
+            return  # This node's link is slow, and a new leader would only restart the long message.
         _, last_index, last_term = engine.journal.last
         own_log = (last_term, last_index)
         peer_log = (message["last_term"], message["index"])
@@ -201,9 +203,9 @@ class Election:
                 self._withdraw()
 
     def _withdraw(self) -> None:
-        """Let the grants of this node's round lapse, in favour of a better candidate.
+        """Invalidate the grants of this node's round, in favor of a better candidate.
 
-        This happens only once in a term, since the other voter may never reach a majority.
+        This happens at most once per term, since the other voter may never reach a majority.
         """
         if self._has_tie_break and self._withdrawn_term != self._engine.term:
             self._withdrawn_term = self._engine.term
@@ -211,7 +213,7 @@ class Election:
             self._round += 1
 
     def on_pre_vote_grant(self, peer: str, message: Message) -> None:
-        """Count the grant, and campaign once a majority has given one."""
+        """Count a granted pre-vote, and start the election once a majority has granted one."""
         engine = self._engine
         if message["term"] != engine.term + 1 or engine.is_leader or peer not in engine.others:
             return

@@ -1,8 +1,8 @@
-"""Names the fields of a log entry, so that the code reads `entry[TERM]`.
+"""Field positions of a log entry, so that code can read `entry[TERM]`.
 
-An entry is the plain tuple (command, index, term), because the engine makes and reads entries in that form. Its
-*command* is the engine's word for the entry's bytes, which begin with a type byte. They may hold many commands to state
-machines; see `operations`.
+An entry is the plain tuple (command, index, term), because the engine creates and reads entries in that form. *Command*
+is the engine's word for the entry's payload, which starts with a type byte. One payload may hold many state machine
+commands; see `operations`.
 """
 
 from typing import Final

@@ -1,16 +1,17 @@
-"""Decides how long a busy leader gathers operations for its next entry. This module does no input or output.
+"""Batching delay: how long a busy leader gathers operations for its next entry. This module does no I/O.
 
-An entry costs every node several messages, a disk write and many changes of thread, whether it holds one operation or
-fifty. When many callers ask at once, that cost limits the rate. So a leader whose entries hold several operations
-appends one entry at a time, and waits a moment after it has applied one. In that moment the callers that have just got
-their answers send their next operations, which then share the next entry with those that were waiting.
+An entry costs every node several messages, a disk write and many thread switches, whether it holds one operation or
+fifty. With many concurrent callers, that cost limits throughput. A leader whose entries hold several operations
+therefore appends one entry at a time, and waits briefly after applying each. During that wait, the callers that just
+received their answers send their next operations, which then share the next entry with those already queued.
 
-The wait is short beside the time that an entry takes anyway. A lone caller never waits, and neither does a full entry.
+The wait is short compared with the time that an entry takes anyway. A lone caller never waits, and neither does a full
+entry.
 
-At a distance an entry spends most of its time on the line, and an operation must not wait for that. The leader then has
-a *pipeline* of entries in flight, and spreads them evenly over the round trip.
+On a high-latency link an entry spends most of its time in transit, and new operations must not wait for that. The
+leader then keeps a *pipeline* of entries in flight, and spreads them evenly over the round trip.
 
-All this delays entries and changes none, so it has no bearing on safety.
+This module only delays entries and never changes them, so it does not affect safety.
 """
 
 from __future__ import annotations
@@ -22,44 +23,44 @@ from typing import Final
 from raftcluster.internal import limits
 
 BUSY_OPERATIONS: Final = 3
-"""A leader is busy while its entries hold at least this many operations on average."""
+"""Average number of operations per entry at which a leader counts as busy."""
 GATHER_SHARE: Final = 0.5
-"""A busy leader waits for this share of the time that an entry takes from being appended to being applied."""
+"""A busy leader's wait, as a fraction of the time from appending an entry to applying it."""
 GATHER_SECONDS: Final = 0.002
-"""A busy leader waits at most this long."""
+"""Upper bound of a busy leader's wait."""
 SLOW_ENTRY_SECONDS: Final = 0.02
-"""Where an entry takes longer than this, disks or distances limit the rate, and waiting would only lower it."""
+"""Entry latency above which a leader does not wait: disks or distance limit throughput, and waiting would lower it."""
 PIPELINE_ENTRIES: Final = 16
-"""A pipeline has at most this many entries. Waiting for a place in it then adds a few per cent to a round trip."""
+"""Maximum depth of a pipeline. At this depth, waiting for a slot adds a few percent to a round trip."""
 PIPELINE_SECONDS: Final = 0.004
-"""A pipeline has one entry for this much of the round trip. More would cost more in work than they save in waiting."""
+"""Round-trip time per entry of a pipeline. A deeper pipeline would cost more in work than it saves in latency."""
 PIPELINE_SPREAD: Final = 1.25
-"""The entries of a pipeline are spread over this many round trips, because the disks take some time, too."""
+"""Number of round trips over which a pipeline's entries are spread. Above 1, because the disks take time too."""
 _WEIGHT: Final = 1 / 8
-"""The newest entry has this weight in the averages."""
+"""Weight of the newest entry in the moving averages."""
 
 
 def pipeline_depth(round_trip: float) -> int:
-    """Return how many entries may be on a line with this round trip, or 0 if it is too short for a pipeline."""
+    """Return how many entries may be in flight with this round trip, or 0 if it is too short for a pipeline."""
     depth = min(int(round_trip / PIPELINE_SECONDS), PIPELINE_ENTRIES)
     return depth if depth > limits.ENTRIES_IN_FLIGHT else 0
 
 
 class EntryPace:
-    """Tracks the size and the duration of the entries of one leadership. Runs on the tick thread."""
+    """Moving averages of entry size and latency during one term as leader. Runs on the tick thread."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._mean_operations = 0.0
         self._mean_seconds = 0.0
+        # Index of the last entry that held operations.
         self._last_index = 0
-        """The last entry with operations has this index."""
         self._appended_at = 0.0
         self.due_at = -math.inf
-        """No entry is appended before this time, unless it is full. It is infinite while the last one is awaited."""
+        """Earliest time for the next entry, unless it is full. Infinite until an awaited entry is applied."""
 
     def on_appended(self, index: int, operations: int, now: float, round_trip: float) -> None:
-        """Note that the leader has appended an entry with this many operations. Its majority is `round_trip` away."""
+        """Record an appended entry and its number of operations. `round_trip` is the leader's to its majority."""
         self._mean_operations += (operations - self._mean_operations) * _WEIGHT
         self._last_index = index
         self._appended_at = now
@@ -70,7 +71,7 @@ class EntryPace:
         self.due_at = math.inf if is_busy else -math.inf
 
     def on_applied(self, index: int) -> None:
-        """Note that the entry at `index` is applied."""
+        """Record that the entry at `index` was applied."""
         if index != self._last_index:
             return
         now = self._now()

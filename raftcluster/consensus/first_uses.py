@@ -1,8 +1,9 @@
-"""Finds for which state machine and method a request id was first used, so that the id answers for no other.
+"""Detection of reused request ids: an id answers only for the state machine and method that it was first used for.
 
-The ring keeps only the result of an id, and its rows must stay as released nodes write them. So each node keeps the
-entries of those results in memory, and reads the first use from there. It has the entries that it has applied since its
-start, and those that were in its log then. An id of any other entry is taken for a repetition, as by released nodes.
+The ring keeps only the result of an id, and its row format must stay compatible with released nodes. Each node
+therefore keeps the entries behind those results in memory, and reads an id's first use from them. It has the entries
+that it applied since startup, and those that were in its log at startup. An id from any other entry is treated as a
+retry, as released nodes treat it.
 """
 
 from __future__ import annotations
@@ -20,57 +21,56 @@ from raftcluster.internal import limits
 from raftcluster.machine import StateMachine
 
 ID_REUSED: Final = "id-reused"
-"""A command is rejected with this code if its request id belongs to another state machine or method."""
+"""Error code for a command whose request id belongs to another state machine or method."""
 FIRST_USE_BYTES: Final = 16 * limits.MIB
-"""The kept entries may together be this large. That covers the whole ring, unless commands exceed 256 bytes."""
+"""Maximum total size of the kept entries. It covers the whole ring, unless commands exceed 256 bytes."""
 DECODED_ENTRIES: Final = 4
-"""This many entries stay decoded, because commands that were sent together are often repeated together."""
+"""Size of the LRU cache of decoded entries. Commands that were sent together are often retried together."""
 NAME_CHARACTERS: Final = 80
-"""Names are cut to this length, because a malformed command may have one of any size."""
+"""Length to which names are truncated, because a malformed command may contain a name of any size."""
 
 
 class _Use(NamedTuple):
-    """Says what a command is for."""
+    """The machine and method that a command addresses."""
 
     machine: str
     method: str
-    """This is empty if the command names no method."""
+    """Empty if the command names no method."""
 
     def __str__(self) -> str:
         return ascii(f"{self.machine}.{self.method}" if self.method else self.machine)
 
 
 class FirstUses:
-    """Holds the entries whose results the ring keeps. Runs on the tick thread.
+    """The entries whose results the ring keeps, for looking up an id's first use. Runs on the tick thread.
 
-    Few ids are ever repeated. So `keep` only stores a reference, and all other work waits until an id is looked up.
+    Few ids are ever retried, so `keep` only stores a reference, and all other work is deferred until a lookup.
     """
 
     def __init__(self, ring: Ring) -> None:
         self._ring = ring
         self.executed: dict[bytes, Operation] = {}
-        """The applier puts the operations here that it has executed in the last entry, by id."""
+        """The operations executed in the last entry, by id. The applier fills it."""
         self._with_methods: set[str] = set()
+        # Each entry's command by log index, oldest first.
         self._entries: OrderedDict[int, bytes] = OrderedDict()
-        """Holds the command of each entry by its index, the oldest first."""
+        # Total size of the kept commands.
         self._bytes = 0
-        """The kept commands have this size."""
+        # Index of the entry in which each id first appeared, for the entries up to `_indexed`.
         self._index_of: dict[bytes, int] = {}
-        """Maps each id to the entry in which it was new, for the entries up to `_indexed`."""
         self._indexed = 0
         self._uses_in = lru_cache(DECODED_ENTRIES)(self._decode)
 
     def use(self, machines: Sequence[StateMachine]) -> None:
-        """Tell the methods of these machines apart, as far as they have any.
+        """Record which of these machines have methods (see `capabilities.HasMethods`).
 
-        A machine has methods if its attribute `_has_methods` says that each command is a list that begins with the name
-        of one. The commands of other machines may begin with an argument, so only the machine itself is compared.
+        The commands of other machines may start with an argument, so for those only the machine is compared.
         """
         self._with_methods = {machine.name for machine in machines if has_methods(machine)}
         self._uses_in.cache_clear()
 
     def keep(self, index: int, command: bytes) -> None:
-        """Keep an applied entry. Forget those whose results are gone, and the oldest beyond the limit."""
+        """Keep an applied entry. Evict those whose results have left the ring, and the oldest beyond the size limit."""
         entries = self._entries
         entries[index] = command
         self._bytes += len(command)
@@ -79,9 +79,9 @@ class FirstUses:
             self._bytes -= len(oldest)
 
     def is_just_executed(self, ident: bytes, machine: str, commands: list[Value]) -> bool:
-        """Return True if the last entry had the first use of `ident`, and for the same machine and methods.
+        """Return True if `ident` was first used in the last applied entry, and for the same machine and methods.
 
-        That is the usual case, in which no command needs `refusal`.
+        This is the common case, in which `refusal` need not be called for any command.
         """
         operation = self.executed.get(ident)
         if operation is None or operation.machine != machine:
@@ -109,7 +109,7 @@ class FirstUses:
 
     def index_of(self, ident: bytes) -> int:
         """Return the index of the entry in which `ident` was first used, or 0 if that is not known."""
-        if len(self._index_of) > 2 * limits.RING_RESULTS:  # Most of these ids are forgotten, so start over.
+        if len(self._index_of) > 2 * limits.RING_RESULTS:  # Most of these ids have left the ring, so start over.
             self._index_of = {}
             self._indexed = 0
         for index, ids in self._ring.ids_after(self._indexed):
@@ -135,5 +135,5 @@ class FirstUses:
 
 
 def _method_of(command: Value) -> str:
-    """Return the name with which a command begins. It is empty for a malformed command."""
+    """Return the method name at the start of a command, or an empty string if the command is malformed."""
     return command[0] if type(command) is list and command and type(command[0]) is str else ""

@@ -1,13 +1,13 @@
-"""Keeps a leader from sending a follower entries that it cannot use yet. This module does no input or output.
+"""Flow control: stops a leader from sending a follower entries that it cannot use yet. This module does no I/O.
 
-The engine sends a follower all that it lacks at once, and its whole log after each offer of a snapshot. That would fill
-a slow line, and hold up both tick threads. So a follower is *paused* in two cases:
+The engine sends a follower everything it lacks in one go, and its whole log after each snapshot offer. That would
+saturate a slow link and stall both tick threads. A follower is therefore *paused* in two cases:
 
 * It was offered a snapshot, and has not shown since then that the next entries continue its log.
-* It is catching up, and has not acknowledged the last `limits.CATCH_UP_ENTRIES` that it was sent.
+* It is catching up, and has not acknowledged the last `limits.CATCH_UP_ENTRIES` entries that it was sent.
 
-A paused follower gets one append per heartbeat, without entries. Its answer tells the leader where its log ends. All
-this only delays entries, so it has no bearing on safety.
+A paused follower receives one empty append per heartbeat. Its reply tells the leader where its log ends. This module
+only delays entries, so it does not affect safety.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from raftcluster.internal import limits
 
 
 class FlowControl:
-    """Tracks which followers are paused. Runs on the tick thread."""
+    """The leader's record of which followers are paused. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, now: Callable[[], float], heartbeat_seconds: float) -> None:
         self._engine = engine
         self._now = now
         self._heartbeat_seconds = heartbeat_seconds
         self._offered: set[str] = set()
+        # When each follower was last sent an append while paused.
         self._served_at: dict[str, float] = {}
-        """Maps a follower to the time at which it last got an append while it was paused."""
 
     def on_offer(self, follower: str) -> None:
-        """Note that `follower` is offered a snapshot."""
+        """Record that `follower` is being offered a snapshot."""
         self._offered.add(follower)
 
     def is_paused(self, follower: str, previous_index: int) -> bool:

@@ -1,17 +1,18 @@
-"""Decides which followers a leader leaves out of a round of appends. This module does no input or output.
+"""Selection of the followers that a busy leader skips in a round of appends. This module does no I/O.
 
-An append costs both ends about the same whether it has one entry or many, and a commit needs only a majority. So a
-leader that appends without a pause sends each entry at once only to its quickest voters, and to followers with callers.
-The others are *spared*: they get many entries in one append, within `limits.NOTICE_SECONDS`.
+An append costs both ends about the same whether it has one entry or many, and a commit needs only a majority. A leader
+that appends continuously therefore sends each entry immediately only to its fastest voters, and to followers with
+waiting callers. The other followers are *spared*: they receive many entries in one append, within
+`limits.NOTICE_SECONDS`.
 
-The leader finds its quickest voters in a *race*, which is a few entries that go to all followers. A race begins after
-each pause, at regular intervals, and as soon as a commit is overdue. So a voter that becomes slow, freezes or dies
-delays the entries that are under way by `PATIENCE` times the usual time of a commit, and later ones not at all.
+The leader finds its fastest voters in a *race*: a few entries that go to all followers. A race starts after each idle
+period, at regular intervals, and as soon as a commit is overdue. A voter that slows down, freezes or dies thus delays
+the entries in flight by `PATIENCE` times the usual commit latency, and later entries not at all.
 
-A *commit notice* is an append that carries only a new commit index. It costs a follower a third of what an entry does,
-so followers without callers are spared frequent notices, too.
+A *commit notice* is an append that carries only a new commit index. It costs a follower a third as much as an entry, so
+followers without callers are spared frequent notices, too.
 
-All this delays messages and changes none, so it has no bearing on safety.
+This module only delays messages and never changes them, so it does not affect safety.
 """
 
 from __future__ import annotations
@@ -25,84 +26,84 @@ from typing import Final, NamedTuple
 from raftcluster.internal import limits
 
 PAUSE_SECONDS: Final = 0.005
-"""A leader that has had nothing to commit for this long is not busy, and spares no follower its next entries."""
+"""Idle time after which a leader no longer counts as busy, and sends its next entries to all followers."""
 RACE_ENTRIES: Final = 8
-"""A race has this many entries. That gives a follower that was spared the time to catch up, and then to win some."""
+"""Number of entries in a race: enough for a spared follower to catch up and then win some."""
 CYCLE_ENTRIES: Final = 256
-"""A busy leader begins a new race after this many entries."""
+"""Number of entries after which a busy leader starts a new race."""
 SPARED_ENTRIES: Final = 16
-"""No follower is spared more entries in a row. Even the largest ones then fit a link's queue and the kept log."""
+"""Maximum number of consecutive entries withheld. Even the largest then fit in a link's queue and the retained log."""
 PATIENCE: Final = 2.0
-"""A commit is overdue when it takes this many times as long as it did in the median of the last race."""
+"""Multiple of the last race's median commit latency after which a commit is overdue."""
 SLOW_COMMIT_SECONDS: Final = limits.NOTICE_SECONDS / 4
-"""Where commits take longer than this, no follower is spared entries: few would share an append."""
+"""Commit latency above which no follower is spared entries, because few entries would share an append."""
 
 
 class _Sent(NamedTuple):
-    """Stands for an entry that is sent, and not committed yet."""
+    """An entry that was sent but is not committed yet."""
 
     entry_index: int
     sent_at: float
 
 
 class FollowerPace:
-    """Tracks what the followers of one leadership were spared. Runs on the tick thread."""
+    """What a leader has withheld from its followers during one term. Runs on the tick thread."""
 
     def __init__(self, match_index: Callable[[str], int | None]) -> None:
         """`match_index` returns the last index that a voter has acknowledged."""
         self._match_index = match_index
+        # For each follower, the last index that a caller on that follower waited for.
         self._awaited: dict[str, int] = {}
-        """Maps a follower to the last index for which a caller there has waited."""
+        # When all followers must be sent an append. Infinite while nothing has been withheld.
         self._round_at = math.inf
-        """At this time all followers must get an append. It is infinite while none has been spared anything."""
+        # Earliest time of the next commit notice to all followers.
         self._notice_at = 0.0
-        """This is the earliest time at which all followers get another commit notice."""
         self._last_index = 0
+        # When the last entry was committed. Infinite while an entry is uncommitted.
         self._idle_since = -math.inf
-        """At this time the last entry was committed. It is infinite while an entry is not."""
+        # Number of entries appended since the last race started.
         self._streak = 0
-        """This many entries have been appended since the last race began."""
+        # Uncommitted entries of the race.
         self._racing: deque[_Sent] = deque()
-        """These entries belong to the race."""
+        # Commit latencies of the race.
         self._commit_seconds: list[float] = []
-        """The commits of the race have taken this long."""
+        # Median of `_commit_seconds`.
         self._usual_seconds = math.inf
-        """This is the median of `_commit_seconds`."""
+        # For each voter, how many entries of the race it had acknowledged by the time they were committed.
         self._wins: Counter[str] = Counter()
-        """Counts for each voter the entries of the race that it had acknowledged when they were committed."""
+        # Uncommitted entries that have not been sent to all followers.
         self._withheld: deque[_Sent] = deque()
-        """These entries have not been sent to all followers."""
+        # Number of entries, committed or not, that have not been sent to all followers.
         self._withheld_count = 0
-        """This many entries, committed or not, have not been sent to all followers."""
 
     def due_at(self) -> float:
-        """Return the time at which all followers must get an append. It is infinite if they lack nothing."""
+        """Return when all followers must be sent an append, or infinity if nothing has been withheld."""
         return min(self._round_at, self._overdue_at())
 
     def _overdue_at(self) -> float:
         return self._withheld[0].sent_at + PATIENCE * self._usual_seconds if self._withheld else math.inf
 
     def expedite(self, follower: str, index: int) -> None:
-        """Spare `follower` nothing up to the commit of `index`, because a caller waits there."""
+        """Withhold nothing from `follower` until `index` is committed, because a caller is waiting there."""
         self._awaited[follower] = index
 
     def hurry(self) -> None:
-        """Make a round to all followers due now, if one of them has been spared anything."""
+        """Make a round of appends to all followers due now, if anything has been withheld from one of them."""
         if self._round_at < math.inf:
             self._round_at = -math.inf
 
     def on_round(self, now: float) -> None:
-        """Note that all followers have been sent all entries, and the commit index."""
+        """Record that all followers have been sent all entries and the commit index."""
         if now >= self._overdue_at():
             self._streak = 0
         if now >= self._round_at:
-            self._notice_at = now + limits.NOTICE_SECONDS  # This round stands in for the next notice to all.
+            self._notice_at = now + limits.NOTICE_SECONDS  # This round replaces the next notice to all.
         self._round_at = math.inf
         self._withheld.clear()
         self._withheld_count = 0
 
     def on_commit(self, index: int, now: float, voters: Set[str]) -> None:
-        """Note that the entries up to `index` are committed. `voters` are the followers that vote."""
+        """Record that the entries up to `index` are committed. `voters` are the voting followers."""
         if index >= self._last_index:
             self._idle_since = min(self._idle_since, now)
         while self._withheld and self._withheld[0].entry_index <= index:
@@ -114,9 +115,9 @@ class FollowerPace:
             self._wins.update(voter for voter in voters if (self._match_index(voter) or 0) >= entry_index)
 
     def spare_entry(self, index: int, now: float, voters: Set[str], linked: Set[str]) -> Set[str]:
-        """Return those of the following `voters` that are spared the new entry at `index`.
+        """Return the voting followers (`voters`) that are spared the new entry at `index`.
 
-        The caller must send it to all other followers now. `linked` are the peers that have a link to the leader.
+        The caller must send the entry to all other followers now. `linked` are the peers with a link to the leader.
         """
         if now - self._idle_since >= PAUSE_SECONDS or self._streak >= CYCLE_ENTRIES:
             self._streak = 0
@@ -144,24 +145,24 @@ class FollowerPace:
         self._wins.clear()
 
     def _unneeded(self, index: int, voters: Set[str], linked: Set[str]) -> Set[str]:
-        """Return the linked voters that are not among the quickest majority, and have had no callers lately."""
+        """Return the linked voters that are not in the fastest majority and have had no recent callers."""
         with_callers = {follower for follower, awaited in self._awaited.items() if awaited > index - RACE_ENTRIES}
 
         def rank(voter: str) -> tuple[int, str]:
-            # A voter with callers gets the entry anyway. So it stands in for another unless it is clearly slower.
+            # A voter with callers receives the entry anyway, so it is preferred unless it is clearly slower.
             head_start = RACE_ENTRIES // 2 if voter in with_callers else 0
             return -self._wins[voter] - head_start, voter
 
-        needed = (len(voters) + 1) // 2  # This many followers are a majority together with the leader.
+        needed = (len(voters) + 1) // 2  # Followers that form a majority together with the leader.
         return set(sorted(voters & linked, key=rank)[needed:]) - with_callers
 
     def spare_notice(self, applied: int, now: float, followers: Set[str]) -> Set[str]:
-        """Return those of the `followers` that are spared the notice of the commits after the index `applied`.
+        """Return the `followers` that are spared the notice of the commits after index `applied`.
 
-        The caller must send it to all others now.
+        The caller must send the notice to all other followers now.
         """
         if now >= self._notice_at:
-            # This is a token bucket: after a quiet time, a burst of notices goes to all followers without a pause.
+            # Token bucket: after a quiet period, a burst of notices goes to all followers without delay.
             full_bucket_at = now - limits.NOTICE_BURST * limits.NOTICE_SECONDS
             self._notice_at = max(self._notice_at, full_bucket_at) + limits.NOTICE_SECONDS
             return frozenset()

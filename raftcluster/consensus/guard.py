@@ -1,15 +1,15 @@
-"""Makes a safe Raft of pysyncobj, by rewriting, delaying and refusing the messages between the engine and its peers.
+"""The safety layer around pysyncobj: rewrites, delays and refuses messages between the engine and its peers.
 
-Without this, pysyncobj loses acknowledged writes even on a perfect disk and ordered links. Each guard in `GUARDS` mends
-a fault or enforces a rule of the package's contract. Tests switch one guard off to show which schedule then fails
-(tests/simulation/mutation.py), and run the faults as schedules against the unmodified engine (test_hazards.py). Faults
-that need no guard are mended in `pysyncobj_adapter`. Numbers in parentheses are lines of pysyncobj's `syncobj.py`.
+Without it, pysyncobj loses acknowledged writes even with a perfect disk and ordered links. Each guard in `GUARDS` fixes
+a bug or enforces a rule of the package's contract. Tests disable one guard at a time to show which schedule then fails
+(tests/simulation/mutation.py), and reproduce the bugs as schedules against the unmodified engine (test_hazards.py).
+Bugs that need no guard are fixed in `pysyncobj_adapter`. Numbers in parentheses are lines of pysyncobj's `syncobj.py`.
 
-Messages are dicts. The engine's own are `append_entries` (an *append*), `next_node_idx` (an *acknowledgement*),
+Messages are dicts. The engine's own are `append_entries` (an *append*), `next_node_idx` (an *acknowledgment*),
 `request_vote`, `response_vote` and `timeout_now`. The guard adds `term`, `pre_vote` and `pre_vote_grant`.
 
-An acknowledgement names the next index that the follower wants, which is one more than the last that it has. If it is
-marked as a *reset*, the append did not fit the follower's log, and the leader goes back to that index.
+An acknowledgment carries the next index that the follower wants, which is one more than its last. If it is marked as a
+*reset*, the append failed the follower's consistency check, and the leader moves nextIndex back to that index.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from raftcluster.internal import failpoints, limits
 from raftcluster.storage.ports import Entry
 
 GUARDS = {
-    # These guards mend faults of the engine.
+    # Guards that fix bugs in the engine.
     "ack_term": (
         "The engine's acknowledgements carry no term (1071-1083). "
         "The guard adds it, and an acknowledgement of another term does not count."
@@ -63,7 +63,7 @@ GUARDS = {
     "no_op_first": "A leader makes no membership change before an entry of its own term is committed.",
     "caught_up": "A voter is added only once its log has caught up.",
     "applied": "The engine's applied index restarts at 1 (177). Here it starts at the checkpoint's index.",
-    # These guards keep what is promised about durability.
+    # Guards that uphold the durability guarantees.
     "withhold": "A node gets the entry that removes it only after the commit: until then the others may need its vote.",
     "self_clamp": "Acknowledgements count only up to the leader's own durable index.",
     "late_ack": "Acknowledgements beyond the leader's durable index count as soon as that index has advanced.",
@@ -77,33 +77,33 @@ GUARDS = {
     "disk_latency": "Election time-outs grow with the latency of the disk.",
     "single": "A cluster of one waits for its own disk.",
     "recover": "After a restart the tables win over the log.",
-    # These guards keep the cluster making progress.
+    # Guards for liveness.
     "stalled_write": "A leader resigns when a majority has long had an entry that its own disk lacks.",
     "stalled_apply": "A leader resigns when it has long applied nothing of what is committed.",
     "slow_leader": "A leader whose majority keeps answering late is replaced, if a faster majority exists.",
     "tie_break": "When several voters ask for pre-votes at the same moment, only one of them campaigns.",
     "bridge": "A voter that reaches all others replaces a leader that does not.",
-    # These guards keep cluster time from going back.
+    # Guards that keep cluster time monotonic.
     "late_time": "Within a term, the time that a follower notes never falls behind its slowest possible course.",
     "time_floor": "A stamp is never below the last one in the log.",
 }
-"""Maps the name of every guard to what it does."""
+"""A description of every guard, by name."""
 
 
 @dataclass(slots=True)
 class _AppendReply:
-    """Holds what is needed to correct the engine's answer to the append that it is handling."""
+    """The data needed to correct the engine's reply to the append that it is handling."""
 
     sequence: int
-    """The leader has given the append this number, which the answer repeats."""
+    """The leader's sequence number for the append, which the reply echoes."""
     verified: int | None = None
-    """This node's log is proved equal to the leader's up to this index. The answer acknowledges no more."""
+    """Index up to which this node's log is known to match the leader's. The reply acknowledges no more than this."""
     is_empty: bool = False
-    """This is true if the append had no entries, because it is a heartbeat or only carries a new commit index."""
+    """Whether the append had no entries, because it is a heartbeat or only carries a new commit index."""
 
 
 class Guard:
-    """Stands between one node's engine and its peers. Runs on the tick thread."""
+    """The filter between one node's engine and its peers. Runs on the tick thread."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class Guard:
         clock: ClusterTime,
         disabled: frozenset[str],
     ) -> None:
-        """Attach to `engine`. `disabled` names those of the `GUARDS` that a test switches off."""
+        """Attach to `engine`. Tests pass names from `GUARDS` in `disabled` to turn those guards off."""
         assert disabled <= GUARDS.keys(), f"no such guard: {disabled - GUARDS.keys()}"
         self._engine = engine
         self._send = ports.send
@@ -122,7 +122,7 @@ class Guard:
         self._heartbeat_seconds = timing.heartbeat
         self._disabled = disabled
         self.linked: set[str] = set()
-        """These peers have a link to this node, whether they are members or not."""
+        """Peers that have a link to this node, whether or not they are members."""
         self.election = Election(
             engine,
             ports,
@@ -133,59 +133,55 @@ class Guard:
             has_tie_break=self.is_on("tie_break"),
         )
         self.is_disk_full = False
-        """While the disk is full, this node takes heartbeats but no entries, which bounds what waits in memory."""
+        """Whether the disk is full. The node then accepts heartbeats but no entries, which bounds its memory use."""
         self.no_room_until = NEVER
-        """Until this time the node asks for no entries that it lacks, because it has no room for a snapshot."""
+        """Time until which the node requests no missing entries, because it has no disk space for a snapshot."""
         self.is_fetching = False
-        """The replica sets this while it fetches a snapshot. Meanwhile this node asks for no entries that it lacks."""
+        """Set by the replica while it fetches a snapshot. The node requests no missing entries in the meantime."""
         self.is_awaiting_snapshot = False
-        """While this is set, the node takes heartbeats but no entries, and the replica fetches the leader's snapshot.
+        """While set, the node accepts heartbeats but no entries, and the replica fetches the leader's snapshot.
 
-        Only a learner may set it. It cannot catch up meanwhile, so it does not become a voter.
+        Only a learner may set it. The learner cannot catch up in the meantime, so it does not become a voter.
         """
+        # (ticket, peer, message) for each message that is held until that journal ticket is durable. They are sent in
+        # order, over whatever link exists by then. They may safely outlive a link, since each carries its term.
         self._held: deque[tuple[int, str, Message]] = deque()
-        """Holds (ticket, peer, message) for each message that waits until the journal's ticket is durable.
-
-        They are sent in order, over the link that exists then. They may outlive a link, since each names its term.
-        """
+        # (voter, term) of each vote counted in this node's last campaign.
         self._votes: set[tuple[str, int]] = set()
-        """Holds the voter and the term of each vote that was counted in this node's last campaign."""
 
-        # A follower uses the following fields.
+        # Follower state.
         self.leader_commit_index = 0
-        """The last append of a leader had this commit index, which may lie far beyond this node's log."""
+        """Commit index of the last append from a leader. It may be far beyond the end of this node's log."""
+        # Set only while the engine handles an append.
         self._reply: _AppendReply | None = None
-        """This is set only while the engine handles an append."""
+        # When the last acknowledgment was sent to each peer.
         self._acknowledged_at: dict[str, float] = {}
-        """Maps each peer to the time at which the last acknowledgement was sent to it."""
+        # Term of the last acknowledgment that carried this node's clocks.
         self._clocks_sent_term = -1
-        """The last acknowledgement that carried this node's clocks had this term."""
+        # When an acknowledgment last carried this node's clocks.
         self._clocks_sent_at = NEVER
-        """At this time an acknowledgement last carried this node's clocks."""
 
-        # A leader uses the following fields.
+        # Leader state.
         self._flow = FlowControl(engine, ports.now, timing.heartbeat)
+        # Sequence number of the last append for each peer. The numbers only increase, even across terms.
         self._sequence: dict[str, int] = {}
-        """Maps each peer to the sequence number of the last append for it. The numbers only rise, across terms."""
+        # For each peer, the last sequence number sent before its last reset. Resets up to that number are stale.
         self._barrier: dict[str, int] = {}
-        """Maps each peer to the last sequence number sent before its last reset. Resets up to it are outdated."""
+        # (term, next index) that a peer has acknowledged beyond this leader's durable index.
         self._late: dict[str, tuple[int, int]] = {}
-        """Maps a peer to the term and the next index that it has acknowledged beyond this leader's durable index."""
+        # (sequence number, send time) of each peer's latest unanswered appends.
         self._sent: dict[str, deque[tuple[int, float]]] = defaultdict(lambda: deque(maxlen=64))
-        """Maps each peer to the sequence numbers and sending times of the latest appends that it has not answered."""
+        # Send time of the newest append that each peer has answered.
         self._confirmed: dict[str, float] = {}
-        """Maps each peer to the sending time of the newest append that it has answered."""
+        # The term that all appends in `_sent` and `_confirmed` belong to.
         self._confirmed_term = -1
-        """`_sent` and `_confirmed` hold only appends of this term."""
+        # For each peer, the first index that was withheld, or refused by its full queue, in this round of appends. The
+        # peer is sent no further append in this round, and the next round starts at that index.
         self._blocked: dict[str, int] = {}
-        """Maps a peer to the first index that was refused by its full queue, or withheld, in this round of appends.
-
-        The peer gets no further append in this round, and the next round begins at that index.
-        """
         engine.guard = self
 
     def is_on(self, guard: str) -> bool:
-        """Return True unless a test has switched off the guard of this name."""
+        """Return True unless a test has disabled the named guard."""
         return guard not in self._disabled
 
     def can_skip_pre_vote(self) -> bool:
@@ -193,24 +189,24 @@ class Guard:
         return self.election.transfer_term == self._engine.term or not self.is_on("pre_vote")
 
     def is_leader_slow(self) -> bool:
-        """Return True if the leader's majority has long been answering late."""
+        """Return True if the leader's majority has been answering late for a long time."""
         return self.election.is_leader_slow
 
     def is_leader_gone(self) -> bool:
-        """Return True if the leader's links to a majority have closed, so that the time-out need not be waited out."""
+        """Return True if the leader's links to a majority have closed, so the election timeout can be cut short."""
         return self.election.is_leader_gone()
 
     def start_pre_vote(self) -> bool:
-        """Ask the linked voters for pre-votes. Returns True if this node needs none."""
+        """Request pre-votes from the linked voters. Returns True if this node needs none."""
         return self.election.start_pre_vote()
 
-    # The following methods handle the messages that the engine sends.
+    # Outgoing messages, from the engine.
 
     def on_engine_message(self, peer: str, message: Message) -> None:
-        """Correct a message of the engine to `peer`. Then send it, hold it until the disk allows it, or drop it."""
+        """Correct a message from the engine to `peer`, then send it, hold it until it is durable, or drop it."""
         kind = message["type"]
         if kind == "append_entries":
-            # Operations are bounded so that an entry always fits: the engine would send one in parts twice (1281).
+            # Operations are bounded so that an entry always fits: the engine would send a split entry twice (1281).
             assert "transmission" not in message, "an entry beyond APPEND_BYTES reached the engine"
             if peer in self._blocked:
                 return
@@ -238,16 +234,16 @@ class Guard:
             if self.election.transfer_term == message["term"] - 1:
                 message = dict(message, transfer=True)
         else:
-            # The engine forwards no operations, because the replica does that itself. The ids of the engine's requests
-            # restart at 1, so that a late answer would complete another call (271, 562, 1046).
+            # The engine forwards no operations, because the replica does that itself. The engine's request ids restart
+            # at 1, so a late reply would complete the wrong call (271, 562, 1046).
             assert kind in ("response_vote", "timeout_now"), f"the engine sent {kind}"
         self._send_or_hold(peer, message)
 
     def _without_removal(self, peer: str, message: Message) -> Message:
-        """Return the append, cut off before an uncommitted entry that removes `peer`.
+        """Return the append, truncated before any uncommitted entry that removes `peer`.
 
         A node that holds that entry neither campaigns nor votes for nodes that lack it. But if the leader dies, or its
-        disk loses the entry, the others may need that vote.
+        disk loses the entry, the other voters may need that node's vote.
         """
         commit = self._engine.commit_index
         for position, (command, index, _) in enumerate(message["entries"]):
@@ -257,7 +253,7 @@ class Guard:
         return message
 
     def _clamp_acknowledgement(self, message: Message) -> Message:
-        """Return the engine's acknowledgement with its term, and reduced to what the append has verified."""
+        """Return the engine's acknowledgment with the term added, clamped to the index that the append verified."""
         message = dict(message, term=self._engine.term)
         reply = self._reply
         if reply is None:
@@ -271,7 +267,7 @@ class Guard:
         return message
 
     def _send_or_hold(self, peer: str, message: Message) -> None:
-        """Hold a message that promises more than is durable, and send any other now."""
+        """Hold a message that promises more than is durable, and send any other message now."""
         if peer not in self.linked:
             return
         journal = self._engine.journal
@@ -288,7 +284,7 @@ class Guard:
                 if self.is_on("ack_copy") and not self._has_acknowledged_lately(peer):
                     self._send_now(peer, dict(message, next_node_idx=journal.durable_index + 1))
             if self._reply is not None and self._reply.is_empty and self._has_acknowledged_lately(peer):
-                return  # The acknowledgement has no news, and one sign of life per heartbeat is enough.
+                return  # The acknowledgment carries nothing new, and one sign of life per heartbeat is enough.
         if awaited_ticket > journal.done:
             self._held.append((awaited_ticket, peer, message))
         else:
@@ -298,7 +294,7 @@ class Guard:
         return self._now() - self._acknowledged_at.get(peer, NEVER) < self._heartbeat_seconds
 
     def _send_now(self, peer: str, message: Message) -> None:
-        """Add the values of the clocks, which must be read when the message leaves, and send it."""
+        """Send a message after adding the clock readings, which must be taken at the time of sending."""
         kind = message["type"]
         if kind == "append_entries":
             failpoints.reach("append_entries.send.before")
@@ -307,7 +303,7 @@ class Guard:
                 message["time"] = time
                 age = self.staleness()
                 if age != float("inf"):
-                    # At this cluster time a quorum last knew of no later leader.
+                    # The cluster time at which a quorum last knew of no later leader.
                     message["fresh"] = max(0.0, time - 1000 * age)
         elif kind == "next_node_idx":
             self._acknowledged_at[peer] = self._now()
@@ -322,7 +318,7 @@ class Guard:
                 self._block(peer, first_entry[INDEX])
 
     def _add_clocks(self, peer: str, acknowledgement: Message) -> None:
-        """Add this node's clocks to the first acknowledgement of a term, and then to two per heartbeat at most."""
+        """Add this node's clocks to the first acknowledgment of a term, and then to at most two per heartbeat."""
         term = acknowledgement["term"]
         now = self._acknowledged_at[peer]
         if term != self._clocks_sent_term or now - self._clocks_sent_at >= self._heartbeat_seconds / 2:
@@ -333,19 +329,19 @@ class Guard:
             acknowledgement["time"] = None if known is None else list(known)
 
     def _block(self, peer: str, index: int) -> None:
-        """End this round of appends for `peer`, and let the next one begin at `index`."""
+        """End this round of appends for `peer`, and make the next round start at `index`."""
         self._blocked[peer] = index
-        # Otherwise the engine would go on to make messages of all the rest of its log.
+        # Otherwise the engine would go on to build messages for the whole rest of its log.
         self._engine.set_next_index(peer, self._engine.journal.last_index + 1)
 
     def on_appends_sent(self) -> None:
-        """End a round of appends. The engine has no flow control, so it is told here what it must send again."""
+        """End a round of appends. The engine has no flow control, so rewind nextIndex for the blocked peers."""
         for peer, index in self._blocked.items():
             self._engine.set_next_index(peer, index)
         self._blocked.clear()
 
     def on_durable(self) -> None:
-        """Count the acknowledgements, and send the messages, that have waited for this node's disk."""
+        """Count the acknowledgments, and send the messages, that were waiting for this node's disk."""
         self._count_late()
         failpoints.reach("log.durable")
         done = self._engine.journal.done
@@ -358,7 +354,7 @@ class Guard:
                 self._send_now(peer, message)
 
     def _count_late(self) -> None:
-        """Count what peers have acknowledged ahead of this leader's disk, as far as that disk has followed."""
+        """Advance matchIndex for peers that acknowledged ahead of this leader's disk, up to its durable index."""
         engine = self._engine
         if not engine.is_leader or not self.is_on("late_ack"):
             self._late.clear()
@@ -373,13 +369,13 @@ class Guard:
             if acknowledged <= durable:
                 del self._late[peer]
 
-    # The following methods handle the messages that peers send.
+    # Incoming messages, from peers.
 
     def on_peer_message(self, peer: str, message: Message) -> tuple[int, int] | None:
-        """Handle a well-formed message of `peer`.
+        """Handle a well-formed message from `peer`.
 
-        Returns the index and the term of an offered snapshot that this node may need, and otherwise None. Raises
-        `FrameError` for an append that no rightful leader can have sent.
+        Returns the index and term of an offered snapshot that this node may need, and otherwise None. Raises
+        `FrameError` for an append that no legitimate leader could have sent.
         """
         if peer not in self.linked:
             return None
@@ -399,7 +395,7 @@ class Guard:
                 engine.receive(peer, message)
         elif kind == "term":
             if message["term"] > engine.term:
-                # A request for a vote that cannot be granted makes the engine adopt the term and step down.
+                # A vote request that cannot be granted makes the engine adopt the term and step down.
                 request = {"type": "request_vote", "term": message["term"], "last_log_term": -1, "last_log_index": 0}
                 engine.receive(peer, request)
         elif kind == "pre_vote":
@@ -423,7 +419,7 @@ class Guard:
             self._send(peer, {"type": "term", "term": self._engine.term})
 
     def _on_append(self, peer: str, message: Message) -> tuple[int, int] | None:
-        """Handle an append, which has either entries or the offer of a snapshot. Returns as `on_peer_message` does."""
+        """Handle an append, which carries either entries or a snapshot offer. Returns the same as `on_peer_message`."""
         engine = self._engine
         if message["term"] < engine.term:
             self._tell_term(peer)
@@ -450,18 +446,18 @@ class Guard:
         return index, term
 
     def _on_entries(self, peer: str, message: Message, reply: _AppendReply) -> None:
-        """Pass on only the entries that the log lacks, and note in `reply` up to where the logs are proved equal."""
+        """Give the engine only the entries that the log lacks, and record in `reply` how far the logs match."""
         engine = self._engine
         journal = engine.journal
         reply.is_empty = not message["entries"]
         entries: list[Entry] = [(bytes(command), int(index), int(term)) for command, index, term in message["entries"]]
         previous_index = message.get("prevLogIdx")
         if previous_index is None:
-            return  # The leader has cut the entries that this node needs from its log, so an offer follows.
+            return  # The leader has compacted away the entries that this node needs, so a snapshot offer follows.
         previous: Entry = (b"", previous_index, message["prevLogTerm"])
         last_index = previous_index + len(entries)
         commit = message["commit_index"]
-        # A node does not ask for entries that it cannot use, or the leader would send them again and again.
+        # Do not request entries that this node cannot use, or the leader would keep resending them.
         if journal.has_entry(previous_index, previous[TERM]):
             is_useless = self.is_disk_full and bool(entries)
         else:
@@ -474,7 +470,7 @@ class Guard:
             self._pass_append(peer, message, previous, entries, commit, reply)
             return
 
-        # What this node has cut from its log is committed, so that part of the append is skipped.
+        # Entries that this node has compacted away are committed, so skip that part of the append.
         if previous_index < journal.first_index:
             if last_index <= journal.first_index:
                 self._pass_heartbeat(peer, message, reply, engine.commit_index)
@@ -482,13 +478,13 @@ class Guard:
             entries = entries[journal.first_index - previous_index :]
             previous = journal[0]
 
-        # If the append does not continue this node's log, the engine answers with a reset.
+        # If the append fails the consistency check, the engine replies with a reset.
         held = journal.get(previous[INDEX])
         if held is None or held[TERM] != previous[TERM]:
             self._pass_append(peer, message, previous, entries, commit, reply)
             return
 
-        # The entries that the log holds already are skipped, too.
+        # Also skip the entries that the log already holds.
         known = 0
         for entry in entries:
             held = journal.get(entry[INDEX])
@@ -503,13 +499,13 @@ class Guard:
 
         first_new = entries[0][INDEX]
         if first_new <= engine.commit_index:
-            # No rightful leader replaces a committed entry. Nothing changes, and the error closes the sender's link.
+            # No legitimate leader overwrites a committed entry. Nothing changes, and the error closes the link.
             raise FrameError(f"entry {first_new} is another one than the committed", subject=peer)
         reply.verified = entries[-1][INDEX]
         self._pass_append(peer, message, previous, entries, min(commit, reply.verified), reply)
 
     def _pass_heartbeat(self, peer: str, message: Message, reply: _AppendReply, verified: int) -> None:
-        """Pass `message` on without entries. Its commit index and the acknowledgement are clamped to `verified`."""
+        """Give the engine `message` without entries, clamping its commit index and the reply to `verified`."""
         reply.verified = verified
         commit = min(message["commit_index"], verified)
         self._pass_append(peer, message, self._engine.journal.last, [], commit, reply)
@@ -533,7 +529,7 @@ class Guard:
             self._reply = None
 
     def _on_acknowledgement(self, peer: str, message: Message) -> None:
-        """At the leader, pass on as much of a follower's acknowledgement as may count."""
+        """On the leader, give the engine as much of a follower's acknowledgment as may count toward a commit."""
         engine = self._engine
         if not engine.is_leader or (message.get("term") != engine.term and self.is_on("ack_term")):
             return
@@ -546,7 +542,7 @@ class Guard:
         if acknowledged > engine.journal.last_index:
             return  # No peer can hold entries of this term that its leader has not written.
 
-        # What is not durable on this leader's own disk counts later, in `_count_late`.
+        # Entries that are not yet durable on this leader's own disk are counted later, in `_count_late`.
         durable = engine.journal.durable_index
         if message["success"] and acknowledged > durable and self.is_on("self_clamp"):
             earlier_term, earlier_next_index = self._late.get(peer, (engine.term, 0))
@@ -555,7 +551,7 @@ class Guard:
             self._late[peer] = (engine.term, next_index)
             message = dict(message, next_node_idx=durable + 1)
 
-        # The appends that were under way at a reset are all refused as well. Their resets must not count again.
+        # All appends that were in flight at a reset are rejected as well. Their resets must not count again.
         if message["reset"] and self.is_on("barrier"):
             if sequence > self._barrier.get(peer, 0):
                 self._barrier[peer] = self._sequence.get(peer, 0)
@@ -571,14 +567,14 @@ class Guard:
             engine.set_next_index(peer, before)  # Only a reset may move nextIndex back.
 
     def _note_clocks(self, peer: str, acknowledgement: Message) -> None:
-        """Pass the clocks that `peer` has added to an acknowledgement on to cluster time."""
+        """Pass the clock readings in an acknowledgment from `peer` to `ClusterTime`."""
         known = None
         if acknowledgement.get("time") is not None:
             time, term = acknowledgement["time"]
             known = Known(float(time), int(term))
         self._clock.note_clocks(peer, self._engine.term, float(acknowledgement["wall"]), known)
 
-    # The following methods tell how well this node leads.
+    # Leader health.
 
     def _note_sent(self, peer: str, sequence: int) -> None:
         if self._confirmed_term != self._engine.term:
@@ -588,9 +584,9 @@ class Guard:
         self._sent[peer].append((sequence, self._now()))
 
     def _note_answered(self, peer: str, sequence: int) -> None:
-        """Note that `peer` has answered the append with this sequence number.
+        """Record that `peer` answered the append with this sequence number.
 
-        The peer knew of no later term when the append arrived, and so it knew of none when the append was sent.
+        The peer knew of no later term when the append arrived, so it knew of none when the append was sent.
         """
         if self._confirmed_term != self._engine.term:
             return
@@ -603,9 +599,10 @@ class Guard:
             self._confirmed[peer] = sent_at
 
     def staleness(self) -> float:
-        """Return the seconds since a quorum last knew of no later leader. This leader's committed state is no older.
+        """Return the seconds since a quorum last confirmed this leader, which bounds the age of its committed state.
 
-        The result is infinite if this node does not lead, or has not committed an entry of its term.
+        A peer confirms the leader by answering an append, which shows that it knew of no later leader. The result is
+        infinite if this node is not the leader, or has not committed an entry of its term.
         """
         engine = self._engine
         if not engine.has_committed_in_term():
@@ -619,7 +616,7 @@ class Guard:
         return now - confirmed_by_quorum
 
     def is_waiting_for_own_disk(self) -> bool:
-        """Return True if peers that are a majority without this leader have acknowledged more than is durable here."""
+        """Return True if a majority that excludes this leader has acknowledged entries not yet durable here."""
         if len(self._late) < 2:
             return False
         engine = self._engine
@@ -627,9 +624,9 @@ class Guard:
         return 2 * len(ahead) > len(engine.others) + 1
 
     def resign(self) -> None:
-        """Have the linked voter with the longest log campaign at once, because this leader cannot go on.
+        """Tell the linked voter with the longest log to campaign immediately, because this leader cannot continue.
 
-        Unlike a transfer of leadership, this does not wait until that voter has all entries.
+        Unlike a leadership transfer, this does not wait until that voter has all entries.
         """
         engine = self._engine
         candidates = engine.others & self.linked

@@ -1,17 +1,17 @@
-"""Transfers leadership on request, and whenever another voter would lead better (Raft's dissertation, section 3.10).
+"""Leadership transfer, on request and whenever another voter would lead better (Raft dissertation, section 3.10).
 
-A leader that transfers leadership appends nothing meanwhile, lets its successor catch up, and has it campaign at once.
-That leaves a gap of milliseconds instead of an election time-out. If the transfer fails, the leader continues to lead.
+During a transfer the leader appends nothing, lets its successor catch up, and tells it to campaign immediately. That
+leaves a gap of milliseconds instead of an election timeout. If the transfer fails, the leader continues to lead.
 
-Heartbeats keep a leader in office even if it serves no node, or not all. So after `limits.STALL_SECONDS`:
+Heartbeats keep a leader in office even if it fails to serve some or all nodes. Therefore, after `limits.STALL_SECONDS`:
 
-* A leader resigns if it cannot write or apply what the others have.
-* The followers of a leader whose majority answers late ask each other for pre-votes, which only a faster majority
+* A leader resigns if it cannot write or apply entries that the other voters have.
+* The followers of a leader whose majority answers late request pre-votes from each other, which only a faster majority
   grants in time.
-* A follower that is linked to all voters asks for the leadership if one of them hears it, but not the leader. It then
+* A follower that is linked to all voters asks for the leadership if one of them hears it but not the leader. It then
   *bridges* the broken link.
 
-`placement` uses the same transfer to move the leadership from a good leader to a nearer or a preferred voter.
+`placement` uses the same transfer to move the leadership from a healthy leader to a closer or preferred voter.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from raftcluster.internal import limits, round_trips
 log = logging.getLogger("raftcluster.engine")
 
 CLOCK_CHECK_SECONDS: Final = 1.0
-"""A leader compares its wall clock with those of the others this often."""
+"""Interval at which a leader compares its wall clock with those of its peers."""
 RETRY_SECONDS: Final = 30.0
-"""Attempts to find a leader with a better clock or better links are this far apart, because there may be none."""
+"""Interval between attempts to find a leader with a better clock or better links. Long, because there may be none."""
 NEARER_FACTOR: Final = 2.0
-"""One round trip is clearly shorter than another only if the other is at least this many times as long."""
+"""Minimum ratio between two round trips for one to count as clearly shorter."""
 NEARER_SECONDS: Final = 0.010
-"""One round trip is clearly shorter than another only if they differ by at least this much."""
+"""Minimum difference between two round trips for one to count as clearly shorter."""
 
 
 def is_clearly_nearer(one: float, other: float) -> bool:
@@ -44,17 +44,17 @@ def is_clearly_nearer(one: float, other: float) -> bool:
 
 
 class _Transfer(NamedTuple):
-    """Describes a transfer of leadership that is under way."""
+    """A leadership transfer in progress."""
 
     target: str | None
-    """This voter is to lead next. With None, `_successor` chooses one."""
+    """The voter that should lead next. If None, `_successor` chooses one."""
     began_at: float
     deadline: float
-    """If this node still leads after this time, the transfer has failed."""
+    """Time after which the transfer has failed if this node is still the leader."""
 
 
 class Leadership:
-    """Watches whether the right voter leads, and carries out transfers. Runs on the tick thread."""
+    """The part that checks whether the right voter leads, and performs transfers. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, guard: Guard, clock: ClusterTime, ports: Ports, election_seconds: float) -> None:
         """`election_seconds` is the time that a transfer, or a round of pre-votes, is given to succeed on a LAN."""
@@ -64,39 +64,39 @@ class Leadership:
         self._ports = ports
         self._election_seconds = election_seconds
         self._transfer: _Transfer | None = None
+        # Whether the target of the transfer has caught up and been told to campaign.
         self._is_campaign_requested = False
-        """This is true once the target of the transfer has caught up and was told to campaign."""
         self.time_lag = 0.0
-        """Cluster time was this many milliseconds behind the median of the clocks when `skews` were measured."""
+        """Milliseconds by which cluster time was behind the median wall clock when `skews` was measured."""
         self.skews: dict[str, float] = {}
-        """At the leader, this maps each node to the milliseconds by which its wall clock is ahead of the median."""
+        """On the leader, the milliseconds by which each node's wall clock is ahead of the median."""
         self._next_clock_check_at = 0.0
         self._next_clock_transfer_at = 0.0
         self._next_pre_vote_at = 0.0
+        # Applied index at `_progress_at`.
         self._progress_index = 0
-        """This was the applied index at `_progress_at`."""
+        # When the applied index last advanced, or this node was last seen not to be blocking progress.
         self._progress_at = 0.0
-        """At this time the applied index last rose, or this node was last seen to hold nothing up."""
+        # When this node last asked for the leadership in order to bridge a broken link.
         self._bridged_at = NEVER
-        """At this time this node last asked for the leadership in order to bridge a broken link."""
 
     @property
     def is_transferring(self) -> bool:
-        """Return True while this leader hands over its leadership. Nothing is appended meanwhile."""
+        """Whether this leader is transferring its leadership. Nothing is appended in the meantime."""
         return self._transfer is not None
 
     @property
     def is_bridging(self) -> bool:
-        """Return True if this node has lately asked for the leadership because the leader did not reach all voters."""
+        """Whether this node recently asked for the leadership because the leader did not reach all voters."""
         return self._ports.now() - self._bridged_at < 2 * RETRY_SECONDS
 
     def transfer(self, target: str | None = None) -> bool:
-        """Begin to make `target` the leader, or by default a near voter that has caught up.
+        """Start transferring the leadership to `target`, or by default to a nearby voter that has caught up.
 
-        A follower passes the request on to its leader. Success shows later, as a change of role.
+        A follower forwards the request to its leader. Success becomes visible later, as a change of role.
 
-        Returns False at a follower that cannot reach a leader. Returns False at the leader if `target` is not a linked
-        voter, or there is none: nothing would be appended while the leader waits for it.
+        Returns False on a follower that cannot reach a leader. Returns False on the leader if `target` is not a linked
+        voter, or if no voter is linked, because nothing would be appended while the leader waits for a successor.
         """
         engine = self._engine
         leader = engine.leader
@@ -111,15 +111,15 @@ class Leadership:
         return True
 
     def transfer_seconds(self, target: str | None = None) -> float:
-        """Return the time that a transfer is given, in which the successor has to catch up and then to campaign."""
+        """Return the timeout of a transfer, within which the successor must catch up and then campaign."""
         successors = self._engine.others if target in (None, self._engine.me) else [target]
         round_trip = max(map(self._ports.round_trip, successors), default=0.0)
         return round_trips.stretched(self._election_seconds, 2 * round_trips.ANSWER, round_trip)
 
     def _successor(self, transfer: _Transfer, now: float) -> str | None:
-        """Return the voter that is to lead next. None stands for the one with the longest log.
+        """Return the voter that should lead next, or None for the one with the longest log.
 
-        If the transfer names none, the nearest voters get half of its time to catch up before any other is taken.
+        If the transfer has no target, the nearest voters get half of its timeout to catch up before others qualify.
         """
         if transfer.target is not None or now - transfer.began_at > transfer.deadline - now:
             return transfer.target
@@ -130,7 +130,7 @@ class Leadership:
         return None if len(near) == len(lines) else max(near, key=lambda voter: engine.match_index(voter) or 0)
 
     def step(self, now: float) -> None:
-        """Check whether another voter should lead, and continue a transfer that is under way."""
+        """Check whether another voter should lead, and continue any transfer in progress."""
         engine = self._engine
         if engine.is_leader:
             self._check_progress(now)
@@ -150,7 +150,7 @@ class Leadership:
         self._progress_at = now
 
     def _check_progress(self, now: float) -> None:
-        """Resign if this leader has long been unable to apply or to write an entry."""
+        """Resign if this leader has been unable to apply or write an entry for `limits.STALL_SECONDS`."""
         engine = self._engine
         guard = self._guard
         obstacle = ""
@@ -167,7 +167,7 @@ class Leadership:
             guard.resign()
 
     def _check_leader(self, now: float) -> None:
-        """At a follower, try to replace a leader that is slow, or that another voter does not hear."""
+        """On a follower, try to replace a leader that is slow, or that another voter does not hear."""
         engine = self._engine
         guard = self._guard
         election = guard.election

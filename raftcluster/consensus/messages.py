@@ -1,7 +1,7 @@
-"""Validates the messages between nodes, before anything acts on them.
+"""Validation of the messages between nodes, before anything acts on them.
 
-A member with a valid certificate may still be defective or hostile. A message that passes has the right fields of the
-right types, so that no handler fails half-way. Unknown messages and fields are refused, so a new type of message must
+A member with a valid certificate may still be buggy or hostile. A message that passes validation has the right fields
+with the right types, so that no handler fails halfway. Unknown message types and fields are refused, so a new type must
 be listed in `ADDED`.
 """
 
@@ -16,12 +16,12 @@ from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 
 Message = dict[str, Any]
-"""A message has the key `type`, and the fields that `check` knows for that type."""
+"""A message: the key `type`, plus the fields that `check` accepts for that type."""
 
 ADDED = ("evidence", "compare", "digests", "alarms", "planned_stop", "prospect", "position", "log_end")
-"""The earliest build of 0.1 does not know these types.
+"""Optional message types, which the earliest build of 0.1 does not know.
 
-A node's hello announces them in its field `messages`, and each is sent only to peers that have announced it.
+A node announces them in the `messages` field of its hello. Each type is sent only to peers that announced it.
 """
 
 _Check = Callable[[Any], bool]
@@ -29,11 +29,11 @@ _Check = Callable[[Any], bool]
 _MAX = 2**62
 _ARRAY = (list, tuple)
 LEAST_BYTES = 24
-"""No operation is shorter, as its id alone has 16 bytes. A frame of shorter ones would keep the leader busy long."""
+"""Minimum size of an operation, whose id alone has 16 bytes. A frame full of shorter ones would tie up the leader."""
 TERM_LEAP = 2**32
-"""A message's term may be at most this far above the receiver's. So many elections would take decades.
+"""Maximum amount by which a message's term may exceed the receiver's. That many elections would take decades.
 
-Terms never fall, so without this bound a single message with the greatest term would end the cluster.
+Terms never decrease, so without this bound a single message with the maximum term would disable the cluster for good.
 """
 
 
@@ -102,12 +102,12 @@ def _is_evidence(value: Any) -> bool:
 
 
 def _is_text(value: Any) -> bool:
-    """Return True for a short text that is safe to log, such as a table's name or a node's id."""
+    """Return True for a short string that is safe to log, such as a table's name or a node's id."""
     return isinstance(value, str) and 0 < len(value) <= 128 and value.isprintable()
 
 
 def _is_key(value: Any) -> bool:
-    """Return True for a key, or for the first key after one, which is a byte longer."""
+    """Return True for a key, or for a key's immediate successor, which is one byte longer."""
     return isinstance(value, bytes) and len(value) <= limits.KEY_BYTES + 1
 
 
@@ -149,11 +149,11 @@ def _row_of(*checks: _Check) -> _Check:
 
 
 def _or_none(check: _Check) -> _Check:
-    """Return a check that accepts None, and whatever passes `check`."""
+    """Return a check that accepts None and any value that passes `check`."""
     return lambda value: value is None or check(value)
 
 
-# These check the rows in which members tell each other of their alarms. `raftcluster.node.alarms` defines the rows.
+# Checks for the rows in which members report their alarms to each other. `raftcluster.node.alarms` defines the rows.
 _ALARM = _row_of(_is_text, _is_line, _is_line, _is_line)
 _REPORT = _row_of(
     _is_name, _is_time, _list_of(_ALARM, limits.ALARMS), _list_of(_is_name), _is_flag, _is_line, _is_number
@@ -195,7 +195,7 @@ _REQUIRED: dict[str, dict[str, _Check]] = {
     "position": {"index": _is_number},
     "log_end": {"commit_index": _is_number, "last_index": _is_number},
 }
-"""Maps each type of message to its fields and their checks. A field whose check accepts None may be left out."""
+"""The required fields of each message type, with their checks. A field whose check accepts None may be omitted."""
 _OPTIONAL: dict[str, dict[str, _Check]] = {
     "append_entries": {
         "entries": _is_entry_list,
@@ -208,15 +208,15 @@ _OPTIONAL: dict[str, dict[str, _Check]] = {
     "next_node_idx": {"seq": _is_number, "wall": _or_none(_is_time), "time": _or_none(_is_known_time)},
     "request_vote": {"transfer": _is_flag},
 }
-"""Maps a type of message to the further fields that it may have."""
+"""The optional fields of each message type, with their checks."""
 _KNOWN = {kind: {"type": _is_name, **fields, **_OPTIONAL.get(kind, {})} for kind, fields in _REQUIRED.items()}
-"""Maps each type of message to all fields that it may have."""
+"""All fields that each message type may have."""
 
 
 def check(message: Any, term: int) -> str:
-    """Check a message to a node whose current term is `term`, and return the message's type.
+    """Validate a message to a node whose current term is `term`, and return the message's type.
 
-    Raises `FrameError`, which names the malformed field.
+    Raises `FrameError`, naming the malformed field.
     """
     kind = message.get("type") if isinstance(message, dict) else None
     required = _REQUIRED.get(kind) if isinstance(kind, str) else None
@@ -244,9 +244,9 @@ def check(message: Any, term: int) -> str:
 
 
 def _can_follow(entries: Any, previous: int | None, previous_term: int, term: int) -> bool:
-    """Return True if `entries` can follow the index `previous` in the log of a leader of `term`.
+    """Return True if `entries` can follow index `previous` in the log of a leader of `term`.
 
-    Their indexes must have no gap, and their terms must neither fall nor exceed `term`.
+    Their indexes must be contiguous, and their terms must neither decrease nor exceed `term`.
     """
     if previous is None:
         return not entries

@@ -1,7 +1,7 @@
-"""Watches for outages, which are times in which a node has no leader that commits, or is far behind that leader.
+"""Detection of outages: periods in which a node has no leader that commits, or lags far behind that leader.
 
-A node that refuses its own operations (`Replica.suspend`) is in an outage as well, because its callers fare the same.
-The watch only reads the replica, and has no part in consensus.
+A node that refuses its own operations (`Replica.suspend`) is in an outage as well, because the effect on its callers is
+the same. The watch only reads the replica, and takes no part in consensus.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from raftcluster.internal.host import Outage
 
 
 class _Lag:
-    """Finds out whether a follower applies entries too late for its callers.
+    """A check of whether a follower applies entries too late for its callers.
 
-    It notes the leader's commit index as a *mark*, sees how long this node takes to reach it, and notes the next one.
+    It records the leader's commit index as a *mark*, measures how long this node takes to reach it, and then sets the
+    next mark.
     """
 
     def __init__(self, now: float) -> None:
@@ -24,7 +25,7 @@ class _Lag:
         self._behind_since: float | None = None
 
     def behind_since(self, replica: Replica, now: float) -> float | None:
-        """Return the time since which this node is behind, or None if it keeps up."""
+        """Return the time since which this node has been lagging, or None if it is keeping up."""
         applied = replica.engine.applied
         committed = applied if replica.engine.is_leader else replica.guard.leader_commit_index
         waited = now - self._marked_at
@@ -40,26 +41,26 @@ class _Lag:
 
 
 class OutageWatch:
-    """Tells whether this node is in an outage. The tick thread updates `current`, and any thread may read it."""
+    """This node's outage state. The tick thread updates `current`, and any thread may read it."""
 
     def __init__(self, now: float) -> None:
         self.current: Outage | None = None
-        """This is the present outage, or None while a leader commits and this node keeps up with it."""
+        """The current outage, or None while a leader commits and this node keeps up with it."""
         self.heard: set[str] = set()
-        """These peers have sent a message during the outage. The runtime adds them.
+        """Peers that have sent a message during the outage. The runtime adds them.
 
-        A link alone does not show that a peer is there, because it outlasts some seconds of silence.
+        An open link alone does not show that a peer is alive, because a link survives several seconds of silence.
         """
         self._hears_majority = False
+        # When a leader was last known to be both heard and committing.
         self._led_at = now
-        """At this time a leader was last known to be both heard and committing."""
+        # When the commit index last advanced, or nothing was waiting to be committed.
         self._committed_at = now
-        """At this time the commit index last rose, or nothing was waiting to be committed."""
         self._commit_index = 0
         self._lag = _Lag(now)
 
     def update(self, replica: Replica, now: float) -> None:
-        """Begin, change or end the outage. Call this after `replica` has been given the messages that have arrived."""
+        """Start, update or end the outage. Call this after delivering the received messages to `replica`."""
         if self.current is None and now - self._led_at < limits.UPKEEP_SECONDS:
             return
         if replica.is_suspended:

@@ -1,4 +1,4 @@
-"""Keeps this node's operations that have no result yet, and knows which of them are to be sent."""
+"""This node's operations that have no result yet, and the queue of those that need to be sent."""
 
 from __future__ import annotations
 
@@ -11,49 +11,49 @@ from raftcluster.consensus.operations import ID_BYTES, Operation, Result
 from raftcluster.errors import RaftclusterError
 
 Answer = Callable[[list[Result] | None, RaftclusterError | None], None]
-"""This callback receives either the results of an operation, one per command, or an error. The other one is None."""
+"""Callback that receives either an operation's results, one per command, or an error. The other argument is None."""
 
 
 class Pending:
-    """Holds an operation that has no result yet, and the callbacks that wait for it."""
+    """An operation that has no result yet, and the callbacks that wait for it."""
 
     def __init__(self, packed: bytes, commands: int, ids: Sequence[bytes]) -> None:
         self.packed = packed
         self.commands = commands
-        """The operation has this many commands."""
+        """Number of commands in the operation."""
         self.ids = ids
-        """These are the ids of the commands if each has its own. Otherwise there are none."""
+        """The commands' ids if each has its own, and otherwise empty."""
         self.answers: list[tuple[bytes, Answer]] = []
-        """Holds each callback with the id that it waits for, which is the operation's or that of one command."""
+        """Each callback with the id that it waits for, which is either the operation's or one command's."""
         self.sent_at: float | None = None
-        """The operation was last sent at this time. None means that it never was, and so cannot have been applied."""
+        """When the operation was last sent. None if it never was, in which case it cannot have been applied."""
 
 
 class Outbox:
-    """Holds the pending operations of one node. Runs on the tick thread."""
+    """The pending operations of one node. Runs on the tick thread."""
 
     def __init__(self) -> None:
+        # By operation id.
         self._pending: dict[bytes, Pending] = {}
-        """Holds each pending operation under its id."""
+        # Command id -> id of its pending operation, for operations with an id per command.
         self._operation_of: dict[bytes, bytes] = {}
-        """Maps the id of a command to that of its pending operation, for operations with an id per command."""
         self.bytes = 0
-        """All pending operations together have this size."""
+        """Total size of the pending operations."""
         self.commands = 0
-        """All pending operations together have this many commands."""
+        """Total number of commands in the pending operations."""
+        # Ids of the operations to send, in order. Invariant: each of them is in `_pending`.
         self._unsent: OrderedDict[bytes, None] = OrderedDict()
-        """The operations with these ids are to be sent, in this order. Each of them is pending."""
 
     def __len__(self) -> int:
         """Return the number of pending operations, whether they are sent or not."""
         return len(self._pending)
 
     def __bool__(self) -> bool:
-        """Return True if anything is to be sent."""
+        """Return True if any operation needs to be sent."""
         return bool(self._unsent)
 
     def __iter__(self) -> Iterator[bytes]:
-        """Iterate over the ids of the operations that are pending now. The outbox may change meanwhile."""
+        """Iterate over a copy of the pending operations' ids, so the outbox may change during the iteration."""
         return iter(list(self._pending))
 
     def has_any(self, ids: Sequence[bytes]) -> bool:
@@ -61,7 +61,7 @@ class Outbox:
         return not self._pending.keys().isdisjoint(ids) or not self._operation_of.keys().isdisjoint(ids)
 
     def join(self, ident: bytes, on_answer: Answer) -> bool:
-        """Let `on_answer` also wait for the pending operation or command `ident`. Returns False if there is none."""
+        """Add `on_answer` as a waiter for the pending operation or command `ident`. Returns False if there is none."""
         operation_id = self._operation_of.get(ident, ident)
         pending = self._pending.get(operation_id)
         if pending is None:
@@ -70,7 +70,7 @@ class Outbox:
         return True
 
     def add(self, operation: Operation, on_answer: Answer) -> None:
-        """Queue `operation` for sending, and let `on_answer` wait for it. None of its ids may be pending.
+        """Queue `operation` for sending, with `on_answer` as its waiter. None of its ids may already be pending.
 
         Raises `Rejected` for an operation that cannot be sent.
         """
@@ -86,9 +86,9 @@ class Outbox:
         self._unsent[ident] = None
 
     def give_up(self, ident: bytes, on_answer: Answer) -> bool:
-        """Forget that `on_answer` waits for `ident`, and forget the operation if nothing else waits for it.
+        """Remove `on_answer` as a waiter for `ident`, and drop the operation if it has no other waiter.
 
-        Returns True if the operation was never sent and never will be, so that it is certainly not applied.
+        Returns True if the operation was never sent and never will be, so that it is certain not to be applied.
         """
         operation_id = self._operation_of.get(ident, ident)
         pending = self._pending.get(operation_id)
@@ -101,7 +101,7 @@ class Outbox:
         return pending.sent_at is None
 
     def answer(self, ident: bytes, results: list[Result]) -> None:
-        """Pass `results` to all that wait for the operation `ident`, or for one of its commands, and forget it."""
+        """Pass `results` to all waiters for operation `ident` or one of its commands, and remove the operation."""
         if ident not in self._pending:
             return
         pending = self._forget(ident)
@@ -124,7 +124,7 @@ class Outbox:
     def take(self, room: int, room_bytes: int) -> dict[bytes, Pending]:
         """Return the next operations to send, by id. They stay pending, but no longer count as unsent.
 
-        At most `room` operations are taken, and the one that reaches `room_bytes` is the last.
+        Takes at most `room` operations, and stops after the one that brings their size to `room_bytes`.
         """
         taken: dict[bytes, Pending] = {}
         size = 0
@@ -142,9 +142,9 @@ class Outbox:
             self._unsent.move_to_end(ident, last=False)
 
     def send_again(self, before: float | None = None) -> None:
-        """Queue pending operations again, because their messages may be lost.
+        """Requeue pending operations, because their messages may have been lost.
 
-        With `before`, only those are queued that were last sent before that time.
+        If `before` is given, requeue only those that were last sent before that time.
         """
         if before is None:
             self._unsent = OrderedDict.fromkeys(self._pending)

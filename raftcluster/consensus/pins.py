@@ -1,14 +1,14 @@
-"""Keeps a command from being run by another schema of its state machine than the one for which it was made.
+"""Schema pinning: stops a command from running under a schema of its state machine that it was not built for.
 
-A migration may take effect while a command is on its way to the log. So an operation with `PinnedCommand`s begins with
-one more command, the *pin*, which says what runs in their places under any other schema:
+A migration may take effect while a command is on its way to the log. An operation with `PinnedCommand`s therefore
+starts with an extra command, the *pin*, which specifies what runs in their place under any other schema:
 
     [".pin", [[position in the operation, schema, substitute], ...]]
 
-Only replicated objects get pins, and in every release they reject the pin itself as malformed. So a node may send pins
-while other members run an earlier release. The substitutes are used once `migration.PINS_FEATURE` is enabled.
+Only replicated objects receive pins, and in every release they reject the pin itself as malformed. A node may therefore
+send pins while other members run an earlier release. The substitutes are used once `migration.PINS_FEATURE` is enabled.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it uses no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -50,5 +50,5 @@ def use_substitutes(operation: Operation, running_schema: int) -> None:
 
 
 def switch_id(machine: str, schema: int) -> bytes:
-    """Return the id that the ring keeps among the results of the last entry that this schema of `machine` applied."""
+    """Return the id of the ring's marker for the last entry that this schema of `machine` applied."""
     return blake2b(f"{machine}.{schema}".encode(), digest_size=ID_BYTES, person=b"switch").digest()

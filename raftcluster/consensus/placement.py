@@ -1,18 +1,18 @@
-"""Keeps the leadership near a majority of the voters, or at a host that the operator prefers.
+"""Leader placement: keeps the leadership close to a majority of the voters, or on a host that the operator prefers.
 
-Every voter tells the leader its *prospect* once a second: whether it is fit to lead, and its distance to each voter
-that it is linked to. The leader transfers its leadership to a voter that has been the better place for
-`STEADY_SECONDS` without a break. A node of an earlier release tells nothing, and so is never chosen.
+Once a second, every voter sends the leader its *prospect*: whether it is fit to lead, and its distance to each voter
+that it is linked to. The leader transfers its leadership to a voter that has continuously been a better location for
+`STEADY_SECONDS`. A node of an earlier release sends no prospect, and so is never chosen.
 
-These rules keep the leadership from going to and fro:
+These rules keep the leadership from flapping:
 
-* A *distance* is the least round trip that the kernel has seen on a link in the last minutes, at either end. Jitter and
-  queues only add to a round trip, and a kernel takes the time even while its process is busy.
-* A voter is nearer only if it is so both by `leadership.NEARER_FACTOR` and by `leadership.NEARER_SECONDS`.
-* A voter is not chosen if `leadership` would take the lead from it again: for its clock, its disk, or a missing link.
-* A voter that has lost the leadership, or has failed to take it, is passed over for a time that grows with each loss.
-  A planned stop is no loss: the leader hands over, and then closes its links.
-* Nothing moves while an operator's own transfer is in force.
+* A *distance* is the minimum round-trip time that the kernel has seen on a link in the last few minutes, at either end.
+  Jitter and queuing only add to a round trip, and the kernel measures it even while the process is busy.
+* A voter counts as closer only if it is closer by both `leadership.NEARER_FACTOR` and `leadership.NEARER_SECONDS`.
+* A voter is not chosen if `leadership` would depose it again because of its clock, its disk, or a missing link.
+* A voter that lost the leadership, or failed to take it, is skipped for a backoff period that grows with each loss. A
+  planned stop, in which the leader hands over and then closes its links, does not count as a loss.
+* Nothing moves while a manual transfer by the operator is in force.
 """
 
 from __future__ import annotations
@@ -31,59 +31,59 @@ from raftcluster.internal import limits
 log = logging.getLogger("raftcluster.engine")
 
 CHECK_SECONDS: Final = 1.0
-"""A follower tells its prospect this often, and a leader compares the prospects."""
+"""Interval at which a follower sends its prospect, and a leader compares the prospects."""
 FRESH_SECONDS: Final = 3.0
-"""A prospect counts for this long after it has arrived."""
+"""How long a prospect stays valid after it arrives."""
 STEADY_SECONDS: Final = 10.0
-"""A node is fit once it has run for this long, and gets the leadership once it has been the better place as long."""
+"""Uptime after which a node is fit to lead, and also how long it must be the better location before a transfer."""
 PASS_OVER_SECONDS: Final = (60.0, 600.0, 3600.0, 6 * 3600.0)
-"""A voter is passed over for this long after its first, its second, its third, and each further loss of the lead."""
+"""Backoff: how long a voter is skipped after its first, second, third, and each further loss of the leadership."""
 FORGET_SECONDS: Final = 24 * 3600.0
-"""A voter's losses of the leadership are forgotten when it has had none for this long."""
+"""Time without a further loss after which a voter's losses of the leadership are forgotten."""
 
 
 class Wishes(NamedTuple):
-    """Says what the operator has decided about the place of the leadership."""
+    """The operator's decisions about where the leader should be."""
 
     preferred: Collection[str] = ()
-    """These are the ids of the preferred members."""
+    """Ids of the preferred members."""
     named_at: int = 0
-    """At this cluster time the preferred members were last named."""
+    """Cluster time at which the preferred members were last set."""
     is_held: bool = False
-    """This is true while an operator's transfer is in force."""
+    """Whether a manual transfer by the operator is in force."""
 
 
 class PlacementPorts(NamedTuple):
-    """The placement learns through these functions what the replica does not know. None of them may block."""
+    """Callbacks that give `Placement` information that the replica lacks. None of them may block."""
 
     distances: Callable[[], dict[str, float]]
-    """Return the seconds of the least round trip on this node's link to each peer, as far as they are known."""
+    """Return the minimum round-trip time in seconds on this node's link to each peer, where known."""
     wishes: Callable[[], Wishes]
-    """Return the operator's wishes, as this node has applied them."""
+    """Return the operator's decisions, as of this node's applied index."""
     label: Callable[[str], str]
-    """Return a member's name for the log."""
+    """Return a member's name for log messages."""
 
 
 class _Prospect(NamedTuple):
-    """Describes a voter as a place for the leadership."""
+    """A voter's suitability as leader."""
 
     is_fit: bool
-    """This is true if the voter knows of no reason in itself why it should not lead."""
+    """Whether the voter knows of no local reason why it should not lead."""
     distances: dict[str, float]
-    """Maps each voter that it is linked to to the distance in seconds, which is infinite if it is not known."""
+    """Distance in seconds to each voter that this one is linked to. Infinite if unknown."""
     heard_at: float
 
 
 class _Loss(NamedTuple):
-    """Describes one loss of the leadership by a voter."""
+    """One loss of the leadership by a voter."""
 
     lost_at: float
     is_handed_over: bool
-    """This is true if the voter has asked its successor to take over."""
+    """Whether the voter asked its successor to take over."""
 
 
 class Placement:
-    """Tells the leader this node's prospect, or at the leader chooses a better place. Runs on the tick thread."""
+    """The part that reports this node's prospect or, on the leader, picks a better leader. Runs on the tick thread."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, ports: PlacementPorts, *, is_arbiter: bool) -> None:
         """Attach to `dispatcher`, which passes on messages and steps. An arbiter is never fit to lead."""
@@ -93,17 +93,17 @@ class Placement:
         self._is_arbiter = is_arbiter
         self._started_at = replica.ports.now()
         self._next_check_at = 0.0
+        # Commit index at the previous check. A voter that has reached it counts as caught up.
         self._earlier_commit = 0
-        """This was the commit index at the previous check. A voter that has reached it counts as caught up."""
         self._prospects: dict[str, _Prospect] = {}
+        # On the leader: the voters that are better locations, and since when.
         self._better_since: dict[str, float] = {}
-        """At the leader, this maps each voter that is a better place to the time since which it has been one."""
+        # The voter that last had the leadership, or that this node last offered it to.
         self._holder: str | None = None
-        """This voter has last had the leadership, or was last offered it by this node."""
+        # Every node counts the losses, since any node may lead next.
         self._losses: dict[str, list[_Loss]] = {}
-        """Every node counts the losses, since any of them may lead next."""
+        # Until this time, the last change of leader may still turn out to be part of a planned stop.
         self._stop_expected_until = -math.inf
-        """Until this time, the last change of the leader may turn out to be part of a planned stop."""
         self._named_at = 0
         dispatcher.handlers["prospect"] = self._on_prospect
         dispatcher.on_step.append(self._step)
@@ -123,7 +123,7 @@ class Placement:
         self._next_check_at = now + CHECK_SECONDS
         wishes = self._ports.wishes()
         if wishes.named_at != self._named_at:
-            # An operator who has mended a host names it again, and need not wait until its losses are forgotten.
+            # An operator who has repaired a host can prefer it again, instead of waiting for its backoff to end.
             self._named_at = wishes.named_at
             self._losses.clear()
         if engine.is_leader:
@@ -133,10 +133,10 @@ class Placement:
             self._tell_prospect(now)
         self._earlier_commit = engine.commit_index
 
-    # The following methods keep count of who has lost the leadership.
+    # Tracking of lost leaderships.
 
     def _change_holder(self, holder: str, now: float, *, is_handed_over: bool = False) -> None:
-        """Count a loss for the former holder of the leadership, unless an operator has moved it."""
+        """Count a loss for the previous holder of the leadership, unless an operator moved it."""
         former = self._holder
         self._holder = holder
         self._better_since = {}
@@ -147,7 +147,7 @@ class Placement:
             self._stop_expected_until = now + STEADY_SECONDS
 
     def _forgive_planned_stops(self, now: float) -> None:
-        """Take back the loss of each voter that has just handed over the leadership, and has stopped since."""
+        """Cancel the loss of each voter that has just handed over the leadership and then stopped."""
         replica = self._replica
         for voter in self._losses.keys() - replica.guard.linked - {replica.me}:
             losses = self._losses[voter]
@@ -162,7 +162,7 @@ class Placement:
             return False
         return now - losses[-1].lost_at < PASS_OVER_SECONDS[min(len(losses), len(PASS_OVER_SECONDS)) - 1]
 
-    # The following methods exchange the prospects.
+    # Exchange of prospects.
 
     def _own_prospect(self, now: float) -> _Prospect:
         replica = self._replica
@@ -191,10 +191,10 @@ class Placement:
         distances = {voter: math.inf if seconds is None else seconds for voter, seconds in message["distances"]}
         self._prospects[peer] = _Prospect(message["fit"], distances, self._replica.ports.now())
 
-    # The following methods run at the leader.
+    # Leader side.
 
     def _place(self, wishes: Wishes, now: float) -> None:
-        """Transfer the leadership to the best of the better places, once it has been one for long enough."""
+        """Transfer the leadership to the best voter that has been a better location for `STEADY_SECONDS`."""
         replica = self._replica
         me = replica.me
         if wishes.is_held or replica.leadership.is_bridging:
@@ -229,7 +229,7 @@ class Placement:
             self._change_holder(successor, now)
 
     def _can_lead(self, voter: str, now: float) -> bool:
-        """Return True if `voter` would take the leadership at once, and keep it."""
+        """Return True if `voter` could take the leadership immediately, and keep it."""
         replica = self._replica
         prospect = self._prospects.get(voter)
         if prospect is None or not prospect.is_fit or self._is_passed_over(voter, now):
@@ -238,7 +238,7 @@ class Placement:
         linked_there = {voter, *prospect.distances}
         has_all_links = voter in linked_here and linked_here <= linked_there
         has_caught_up = (replica.engine.match_index(voter) or 0) >= self._earlier_commit
-        # Half of the skew at which a leader gives way leaves room for the error of the measurement.
+        # Allow half of the skew at which a leader steps aside, to leave a margin for measurement error.
         skew_ms = replica.leadership.skews.get(voter, math.inf)
         has_good_clock = abs(skew_ms) <= 1000 * limits.CLOCK_ALARM_SECONDS / 2
         return has_all_links and has_caught_up and has_good_clock
@@ -249,13 +249,13 @@ class Placement:
         return math.isfinite(here) and is_clearly_nearer(there, here)
 
     def _majority_distance(self, voter: str) -> float:
-        """Return the seconds in which `voter` could hear from a majority, of which it is one itself."""
+        """Return the round-trip time in seconds from `voter` to its nearest majority, which includes itself."""
         voters = self._replica.journal.voters()
         distances = sorted(self._distance(voter, other) for other in voters)
         return distances[len(voters) // 2]
 
     def _distance(self, one: str, other: str) -> float:
-        """Return the lesser of what the two ends of a link have measured, since a busy peer answers late."""
+        """Return the smaller of the distances measured at the two ends of a link, since a busy peer answers late."""
         if one == other:
             return 0.0
         measured = [

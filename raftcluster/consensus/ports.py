@@ -1,4 +1,4 @@
-"""Defines a replica's surroundings: the functions that it calls, its time-outs, its bounds and its observer."""
+"""A replica's environment: the functions that it calls, its timeouts, its limits and its observer."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftcluster.storage.ports import Entry
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """A replica reaches the outside world through these functions. None of them may block."""
+    """The functions through which a replica reaches the outside world. None of them may block."""
 
     send: Callable[[str, Message], bool]
     """Queue a message on the link to a peer. Returns False if there is no link or its queue is full."""
@@ -22,110 +22,110 @@ class Ports:
     fetch: Callable[[str], None]
     """Install a peer's snapshot in the store. `Replica.on_snapshot_done` must follow, even after a failure."""
     now: Callable[[], float]
-    """Return monotonic seconds, by the same clock as the engine's."""
+    """Return monotonic time in seconds, from the same clock that the engine uses."""
     boot: Callable[[], float]
     """Return CLOCK_BOOTTIME in milliseconds."""
     wall: Callable[[], float]
     """Return this host's wall clock in milliseconds."""
     random: Random
-    """The replica draws all its random numbers from this, so that a simulation can repeat a run."""
+    """The source of all of the replica's random numbers, so that a simulation can reproduce a run."""
     flush: Callable[[], None] = lambda: None
-    """Send the queued messages now. The replica calls this before work that takes a while."""
+    """Send the queued messages now. The replica calls this before lengthy work."""
     is_receiving: Callable[[], bool] = lambda: False
-    """Return True while a long message is arriving, behind which heartbeats may wait."""
+    """Return True while a long message is arriving, which may delay the heartbeats behind it."""
     advanced_ms: Callable[[], int] = lambda: 0
-    """Return the sum of the jumps of cluster time that a test has asked for, which must be equal on all nodes.
+    """Return the total of the jumps in cluster time that a test has requested. It must be equal on all nodes.
 
-    It is added to stamps and reads only, so the clocks that the nodes exchange do not jump.
+    It is added only to stamps and reads, so the clocks that the nodes exchange do not jump.
     """
     round_trip: Callable[[str], float] = lambda peer: 0.0
-    """Return the seconds of a round trip on the line to a peer, or 0 if they are not known."""
+    """Return the round-trip time to a peer in seconds, or 0 if it is unknown."""
     has_received: Callable[[str, float], bool] = lambda peer, sent_until: True
-    """Return True once a peer has read all that was sent to it until a past time, and its answers have arrived."""
+    """Return True once a peer has read everything sent to it up to `sent_until`, and its replies have arrived."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Holds a replica's time-outs on a LAN, in seconds. `timeouts` lengthens them with the distance.
+    """A replica's timeouts on a LAN, in seconds. `timeouts` lengthens them with the distance.
 
     `raftcluster.internal.limits` explains the defaults.
     """
 
     heartbeat: float = limits.HEARTBEAT_SECONDS
-    """A leader sends each follower a message at least this often."""
+    """Maximum interval between a leader's messages to each follower."""
     election_min: float = limits.ELECTION_MIN_SECONDS
-    """A follower that hears no leader waits at least this long before it seeks an election."""
+    """Lower bound of the election timeout: how long a follower that hears no leader waits before it campaigns."""
     election_max: float = limits.ELECTION_MAX_SECONDS
-    """A follower that hears no leader waits at most this long, unless its disk is slow."""
+    """Upper bound of the election timeout. A slow disk extends it."""
     check_quorum: float = limits.CHECK_QUORUM_SECONDS
-    """A leader steps down when no majority has answered it for this long."""
+    """Time without an answer from a majority after which a leader steps down."""
     checkpoint: float = limits.CHECKPOINT_SECONDS
-    """At this interval a node writes a checkpoint if one is due, and otherwise only its commit index."""
+    """Interval at which a node writes a checkpoint if one is due, and otherwise only its commit index."""
     resend: float = limits.RESEND_SECONDS
-    """A follower forwards an operation again when the leader has had it for this long, and there is no result."""
+    """How long the leader may have had an operation without a result before the follower forwards it again."""
     compare: float = limits.COMPARE_SECONDS
-    """The table comparer begins a round this often."""
+    """Interval between rounds of the table comparer."""
     quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
-    """A checkpoint is due when the last one is this old, however little has changed."""
+    """Age of the last checkpoint at which a new one is due, however little has changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Bounds what a replica holds. `raftcluster.internal.limits` explains the defaults."""
+    """Limits on what a replica holds. `raftcluster.internal.limits` explains the defaults."""
 
     entry_bytes: int = limits.ENTRY_BYTES
-    """The operations of one entry have at most this many bytes, unless a single one is larger."""
+    """Maximum total size of the operations in one entry, unless a single operation is larger."""
     entry_operations: int = limits.ENTRY_OPERATIONS
-    """An entry holds at most this many operations."""
+    """Maximum number of operations in one entry."""
     append_bytes: int = limits.APPEND_BYTES
-    """A message with entries or forwarded operations ends with the one that reaches this size."""
+    """Target size of a message with entries or forwarded operations. The item that reaches it is the last."""
     in_flight: int = limits.ENTRIES_IN_FLIGHT
-    """On a LAN, a leader appends no operations while it has this many entries that it has not applied."""
+    """Number of unapplied entries at which a leader on a LAN stops appending operations."""
     pending: int = limits.PENDING_COMMANDS
-    """New calls fail while this many commands of this node wait for their results."""
+    """Number of this node's commands awaiting results at which new calls fail."""
     pending_bytes: int = limits.PENDING_BYTES
-    """New calls also fail while the waiting operations have this many bytes."""
+    """Total size of the operations awaiting results at which new calls fail."""
     queue: int = limits.LEADER_QUEUE_OPERATIONS
-    """A leader drops further operations while this many wait for an entry. Their senders repeat them."""
+    """Capacity of the leader's queue of operations. Further ones are dropped, and their senders retry them."""
     queue_bytes: int = limits.LEADER_QUEUE_BYTES
-    """A leader also drops operations while those that wait have this many bytes."""
+    """Total size of the queued operations at which the leader drops further ones."""
     checkpoint_keys: int = limits.CHECKPOINT_KEYS
-    """A checkpoint is due when this many keys have changed since the last one, or this many entries were applied."""
+    """Number of changed keys, or of applied entries, since the last checkpoint at which a new one is due."""
     overlay_keys: int = limits.OVERLAY_KEYS
-    """Nothing is applied while this many changed keys are in memory."""
+    """Number of changed keys in memory at which the replica stops applying entries."""
     ring: int = limits.RING_RESULTS
-    """The results of this many commands are kept, so that a repeated command is not applied twice."""
+    """Number of command results kept so that a retried command is not applied twice."""
     keep_entries: int = limits.LOG_KEEP_ENTRIES
-    """The log keeps this many entries behind a checkpoint, even if no member is known to need them."""
+    """Number of entries retained behind a checkpoint, even if no member is known to need them."""
     keep_bytes: int = limits.LOG_KEEP_BYTES
-    """The log keeps fewer of those entries if it would otherwise exceed this size."""
+    """Log size above which fewer than `keep_entries` entries are retained."""
     compare_rows: int = limits.COMPARE_ROWS
-    """Each round of the table comparer advances its pass through the tables by at most this many rows."""
+    """Maximum number of rows by which a round of the table comparer advances its pass through the tables."""
     hold_bytes: int = limits.LOG_HOLD_BYTES
-    """The log is kept for members that lack it until it takes this much memory."""
+    """Maximum memory that the log may use to retain entries for members that lack them."""
     absent_seconds: float = limits.LOG_ABSENT_SECONDS
-    """The log is kept for an absent member for this long."""
+    """How long entries are retained for an absent member."""
 
 
 @dataclass(slots=True)
 class Observer:
-    """A replica reports to these callbacks. They run on the tick thread, so they must only take a note or signal."""
+    """Callbacks for a replica's events. They run on the tick thread, so they must only record or signal the event."""
 
     on_applied: Callable[[Entry, Collection[str]], None] = lambda entry, machines: None
-    """Receives each applied entry, with the names of the machines that had a command in it.
+    """Called with each applied entry, and the names of the machines that had a command in it.
 
-    After a snapshot is installed, it receives the entry at the snapshot's index and the names of all machines.
+    After a snapshot is installed, it is called with the entry at the snapshot's index and the names of all machines.
     """
     on_role: Callable[[], None] = lambda: None
-    """Is called when this node's role, or the leader that it knows, has changed."""
+    """Called when this node's role, or the leader that it knows of, changes."""
     on_health: Callable[[str, str], None] = lambda health, detail: None
-    """Receives the storage's new health (`ok`, `full` or `failed`) and a text with the details."""
+    """Called with the storage's new health (`ok`, `full` or `failed`) and a message with the details."""
     on_checkpoint: Callable[[], None] = lambda: None
-    """Is called when reads of the store show a new checkpoint or snapshot."""
+    """Called when a new checkpoint or snapshot becomes visible to reads of the store."""
     on_written: Callable[[Mapping[str, Iterable[bytes]]], None] = lambda keys: None
-    """Receives the keys that were written lately, by table, whenever a checkpoint begins or is put off.
+    """Called with the recently written keys, by table, whenever a checkpoint starts or is postponed.
 
-    The keys can be read only during the call.
+    The keys are valid only during the call.
     """
     on_snapshot: Callable[[], None] = lambda: None
-    """Is called when a peer's tables have replaced those on this node's disk."""
+    """Called after a peer's tables have replaced those on this node's disk."""

@@ -1,11 +1,11 @@
-"""Recovers a node's log after a restart. Where the two disagree, the tables win over the log.
+"""Recovery of a node's log after a restart. Where the log and the tables disagree, the tables take precedence.
 
 The log is kept if it holds the checkpoint's entry, with the checkpoint's term, and the entry before it. Otherwise it is
-replaced by these two entries. So a checkpoint may be ahead of the log on the disk, as an installed snapshot is until
-the log has followed.
+replaced by those two entries. A checkpoint may therefore be ahead of the log on disk, as an installed snapshot is until
+the log has been updated.
 
-Nothing that this node has promised is lost with a replaced log. Votes and acknowledgements were durable, in order,
-before they were sent, and what a checkpoint holds is durable on a majority without this node.
+Replacing the log breaks none of this node's promises. Votes and acknowledgments were durable, in order, before they
+were sent, and a checkpoint's contents are durable on a majority even without this node.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from raftcluster.storage.ports import Entry, LogImage, Record
 
 @dataclass(frozen=True, slots=True)
 class Anchor:
-    """Says where in the log a checkpoint belongs. It is stored in one transaction with the checkpoint's tables."""
+    """A checkpoint's position in the log. It is stored in the same transaction as the checkpoint's tables."""
 
     index: int
-    """The tables hold the effects of all entries up to this one."""
+    """Index of the last entry whose effects are in the tables."""
     term: int
-    """The entry at `index` has this term."""
+    """Term of the entry at `index`."""
     command: bytes
-    """The entry at `index` has these bytes. They are kept so that a log that begins here can send that entry on."""
+    """Payload of the entry at `index`, kept so that a log that starts here can send that entry to followers."""
     previous_term: int
-    """The entry before `index` has this term. That entry is never sent, so its bytes are not kept."""
+    """Term of the entry before `index`. That entry is never sent, so its payload is not kept."""
     voters: tuple[str, ...]
-    """These members were the voters at `index`."""
+    """The voters as of `index`."""
     stamp: int
-    """This is the greatest stamp up to `index`, in milliseconds of cluster time."""
+    """Highest stamp up to `index`, in milliseconds of cluster time."""
 
     def entries(self) -> list[Entry]:
-        """Return the log that begins at this checkpoint.
+        """Return the log that starts at this checkpoint.
 
-        The engine also needs the entry before the checkpoint's, so a placeholder with the right term stands for it.
+        The engine also needs the entry before the checkpoint's, so a placeholder with the right term stands in for it.
         """
         placeholder = (NO_OP, self.index - 1, self.previous_term)
         return [placeholder, (self.command, self.index, self.term)]
@@ -51,7 +51,7 @@ class Anchor:
 
     @classmethod
     def decode(cls, data: bytes) -> Anchor:
-        """Return the anchor that `encode` has made `data` from.
+        """Rebuild an anchor from the result of `encode`.
 
         Raises `FrameError` if `data` is malformed. Every field is checked, because anchors also arrive with snapshots.
         """
@@ -68,14 +68,14 @@ class Anchor:
 
 @dataclass(frozen=True, slots=True)
 class ResumePoint:
-    """Holds the log, commit index, term and vote from which a node continues."""
+    """The log, commit index, term and vote from which a node resumes."""
 
     entries: list[Entry]
     commit: int
     term: int
     vote: str | None
     repair: list[Record]
-    """These records bring the log store to this state. There are none if it is in this state already."""
+    """Records that bring the log store to this state. Empty if it is already in this state."""
 
 
 def check_stores(image: LogImage, anchor: Anchor | None) -> None:
@@ -83,9 +83,9 @@ def check_stores(image: LogImage, anchor: Anchor | None) -> None:
 
     Raises `StorageFailed` in two cases:
 
-    * The log is gone. The node may have voted and acknowledged entries that it no longer knows of, so it must never
-      take part under its old id again.
-    * The tables are gone or too old, and the log, which is cut behind checkpoints, does not reach back to them.
+    * The log is gone. The node may have cast votes and acknowledged entries that it no longer remembers, so it must
+      never participate under its old id again.
+    * The tables are gone or too old, and the log, which is compacted behind checkpoints, does not reach back to them.
     """
     remedy = "let this node join again: raftcluster rejoin"
     if not image.entries and image.term == 0:
@@ -101,9 +101,9 @@ def check_stores(image: LogImage, anchor: Anchor | None) -> None:
 
 
 def recover(image: LogImage, anchor: Anchor | None, *, tables_win: bool = True) -> ResumePoint:
-    """Reconcile the log (`image`) with the tables (`anchor`), and return the point from which the node continues.
+    """Reconcile the log (`image`) with the tables (`anchor`), and return the point from which the node resumes.
 
-    `anchor` is None before the first checkpoint. Only tests turn `tables_win` off: it is the guard `recover`.
+    `anchor` is None before the first checkpoint. `tables_win` is the guard `recover`, which only tests turn off.
     """
     entries: list[Entry] = list(image.entries)
     term = image.term
@@ -114,7 +114,7 @@ def recover(image: LogImage, anchor: Anchor | None, *, tables_win: bool = True) 
         if term < anchor.term:  # A node's term is never below that of its entries.
             term = anchor.term
             vote = None
-        # The term comes first: if only a part is written, the log must not look as if it were gone.
+        # Write the term first: after a partial write, the log must not look as if it were gone.
         repair = [("vote", term, vote), ("reset",)]
         for command, index, entry_term in entries:
             repair.append(("append", command, index, entry_term))

@@ -1,14 +1,15 @@
-"""Decides how much of the log a node keeps behind its checkpoint, so that the other members can catch up.
+"""Log retention: how much of the log a node keeps behind its checkpoint, so that other members can catch up.
 
-After each checkpoint, a node tells the members that may lead its *position*, which is the index of that checkpoint. It
-will never again need an earlier entry. Each of those members keeps the log from the lowest position on, so it does not
-matter which of them leads when an absent member returns. While all members keep up, that costs a second of entries.
+After each checkpoint, a node sends its *position*, the index of that checkpoint, to the members that may lead. It will
+never again need an earlier entry. Each of those members keeps the log from the lowest position on, so it does not
+matter which of them is the leader when an absent member returns. While all members keep up, that costs one second's
+worth of entries.
 
-A member whose position the log no longer reaches needs a snapshot, and then all entries that follow the snapshot. So
-nothing is cut while such a member is linked, however long the snapshot takes.
+A member whose position the log no longer reaches needs a snapshot, and then all entries that follow the snapshot. The
+log is therefore not compacted while such a member is linked, however long the snapshot takes.
 
-The kept entries are in memory, so `Bounds.hold_bytes` overrides both rules. None of this has a bearing on safety: a
-member whose entries are gone gets a snapshot.
+Retained entries are in memory, so `Bounds.hold_bytes` overrides both rules. None of this affects safety: a member whose
+entries are gone gets a snapshot.
 """
 
 from __future__ import annotations
@@ -24,23 +25,23 @@ from raftcluster.internal import limits
 
 MESSAGE: Final = "position"
 ENTRY_OVERHEAD_BYTES: Final = 160
-"""An entry takes this much memory beside its command."""
+"""Memory that an entry uses in addition to its command."""
 
 
 @dataclass(slots=True)
 class _Member:
     position: int
-    """The member needs the entries after this index."""
+    """Index after which the member needs entries."""
     linked_at: float
-    """At this time the member's last link ended, or else it became known."""
+    """When the member's last link closed, or when it became known if it has had none."""
     snapshot_index: int | None = None
-    """This node has begun to send the member the tables as of this index. It is None once the member has caught up."""
+    """Index of the snapshot that this node started sending to the member. None once the member has caught up."""
     is_outrun: bool = False
-    """This is set when the log loses entries that the member needs after a snapshot, until it can use the log again."""
+    """Whether the log has dropped entries that the member needs after a snapshot. Cleared once it can use the log."""
 
 
 class Retention:
-    """Tracks which entries the other members need, and cuts the log accordingly. Runs on the tick thread."""
+    """The record of which entries other members need, and log compaction based on it. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, linked: Set[str], ports: Ports) -> None:
         """`linked` is the set in which the guard keeps the linked peers."""
@@ -50,10 +51,10 @@ class Retention:
         self._ports = ports
         self._members: dict[str, _Member] = {}
         self.can_send: Callable[[str, str], bool] = lambda peer, kind: False
-        """Returns True if a peer's version knows this type of message. The dispatcher sets it."""
+        """Returns True if a peer's version supports a message type. Set by the dispatcher."""
 
     def set_members(self, members: Iterable[str]) -> None:
-        """Name the members for which entries are kept. One that has not told its position may need the whole log."""
+        """Set the members for which entries are retained. One that has sent no position may need the whole log."""
         now = self._ports.now()
         self._members = {
             member: self._members.get(member) or _Member(self._journal.first_index, now)
@@ -68,7 +69,7 @@ class Retention:
                 self._ports.send(peer, {"type": MESSAGE, "index": self._journal.base_index})
 
     def on_position(self, peer: str, index: int) -> None:
-        """Note that `peer` needs only the entries after `index`."""
+        """Record that `peer` needs only the entries after `index`."""
         member = self._members.get(peer)
         if member is None:
             return
@@ -79,25 +80,25 @@ class Retention:
             member.snapshot_index = None
 
     def on_link_down(self, peer: str) -> None:
-        """Note that the absence of `peer` begins now."""
+        """Record that `peer` is absent as of now."""
         if peer in self._members:
             self._members[peer].linked_at = self._ports.now()
 
     def on_snapshot(self, peer: str, index: int | None) -> None:
-        """Note that `peer` is being sent the tables as of `index`. None says that sending them has failed."""
+        """Record that `peer` is being sent the snapshot at `index`. None means that the transfer failed."""
         if peer in self._members:
             self._members[peer].snapshot_index = index
 
     def outrun_members(self) -> list[str]:
-        """Return the linked members for which a snapshot was in vain, because too many entries have followed it."""
+        """Return the linked members whose snapshot was wasted, because the log was compacted past it meanwhile."""
         return [peer for peer, member in self._members.items() if member.is_outrun and peer in self._linked]
 
     def cut(self, bounds: Bounds) -> None:
-        """Remove the entries behind the checkpoint that no member needs, and those that exceed the bounds."""
+        """Compact the log: drop entries behind the checkpoint that no member needs, or that exceed the bounds."""
         journal = self._journal
-        # Recovery needs the checkpoint's entry and its predecessor, so no more than this may be cut.
+        # Recovery needs the checkpoint's entry and its predecessor, so at most this many may be dropped.
         most = journal.base_index - 1 - journal.first_index
-        # The entry before the position stays, too, because the offer of a snapshot names the log's second entry.
+        # Also keep the entry before the position, because a snapshot offer names the log's second entry.
         unneeded = max(0, self._lowest_position(bounds) - 1 - journal.first_index)
         count = max(0, min(unneeded, most - bounds.keep_entries))
 
@@ -116,7 +117,7 @@ class Retention:
                 member.is_outrun = peer in self._linked
 
     def _lowest_position(self, bounds: Bounds) -> int:
-        """Return the index from which on the log is kept for other members."""
+        """Return the lowest index from which the log is retained for other members."""
         engine = self._engine
         journal = self._journal
         lowest = journal.base_index
@@ -137,6 +138,6 @@ class Retention:
         return lowest
 
     def _guess_position(self, peer: str) -> int:
-        """Return the position of a linked peer whose version does not tell it. A follower assumes that it keeps up."""
+        """Estimate the position of a linked peer too old to report one. A follower assumes that the peer keeps up."""
         stored = self._engine.match_index(peer) if self._engine.is_leader else self._journal.base_index
         return stored or 0

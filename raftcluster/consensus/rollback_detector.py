@@ -1,23 +1,24 @@
-"""Keeps members that were rolled back, and histories that have forked, away from the replica.
+"""Rollback detection: keeps rolled-back members, and histories that have forked, away from the replica.
 
-Raft assumes that a disk keeps what it has acknowledged. A restored snapshot of a virtual machine, or a copied
-directory, breaks that assumption. So the rollback detector stands between the links and the replica:
+Raft assumes that a disk keeps what it has acknowledged. A restored VM snapshot or a copied data directory breaks that
+assumption. The rollback detector therefore vets every link before the replica may use it:
 
-1. On a new link both ends send their `receipts.Evidence`, and digests of their last committed entries.
-2. Each end examines itself by what it has received, and sends its evidence again, marked as `checked`.
+1. On a new link, both ends send their `receipts.Evidence` and digests of their last committed entries.
+2. Each end checks itself against what it received, and sends its evidence again, marked as `checked`.
 3. Only then does the replica learn of the link, unless either end is *excluded* or their histories have *forked*.
 4. Evidence is saved and sent whenever it changes, so every member learns of an exclusion.
-5. An excluded node stops its replica at once. It keeps its links for a moment to tell the others, then fails for good.
+5. An excluded node stops its replica immediately. It keeps its links open briefly to notify its peers, and then fails
+   permanently.
 
-Observers neither give nor get receipts, since they promise nothing, and the receipts of all members for each other
-would grow with the square of their number. They take part in all else, so one with another history stays apart.
+Observers neither give nor receive receipts, since they promise nothing, and the receipts of all members for each other
+would grow quadratically. They take part in everything else, so an observer with a different history is kept apart.
 
-While all other members are away, a rolled-back majority cannot know of its loss, and keeps accepting changes until one
-of them returns. The members that it has misled are not excluded. They and the returning ones stay apart, each with its
-own data, and the operator chooses between them.
+While all other members are down, a rolled-back majority cannot know of its loss, and keeps accepting changes until one
+of those members returns. The members that it has misled are not excluded. They and the returning members stay apart,
+each side with its own data, and the operator chooses between them.
 
-A rollback that no receipt has recorded can go unnoticed here. Only committed entries are compared, so a node may then
-keep an uncommitted entry whose index and term the others have used again. The `table_comparer` finds its effects.
+A rollback that no receipt recorded can go unnoticed here. Only committed entries are compared, so a node may then keep
+an uncommitted entry whose index and term the other members have reused. The `table_comparer` detects the effects.
 """
 
 from __future__ import annotations
@@ -41,43 +42,43 @@ CHECKS: Final = {
     "saved_first": "A receipt is durable before it is sent.",
     "roll_call": "After a start, elections wait a moment for all voters to link.",
 }
-"""Maps the name of every check to its rule. The simulation switches each one off to see a run fail."""
+"""The rule of every check, by name. The simulation disables each one in turn to confirm that a run then fails."""
 
 _PRE_VOTE_MESSAGES: Final = ("pre_vote", "pre_vote_grant")
 
 
 @dataclass(frozen=True, slots=True)
 class RollbackDetectorPorts:
-    """A rollback detector reaches its node through these functions. None of them may block."""
+    """Callbacks from the detector into its node. None of them may block."""
 
     save: Callable[[dict[str, Any], Callable[[bool], None]], None]
-    """Store the result of `Evidence.to_value` durably. Then call back on the tick thread, with True for success."""
+    """Persist the result of `Evidence.to_value`, then call back on the tick thread with True on success."""
     stop: Callable[[str], None]
-    """Raise the error that stops this node, which is excluded for the given reason."""
+    """Stop this node, which has been excluded for the given reason, by raising an error."""
     on_excluded: Callable[[str, str], None] = lambda member, reason: None
-    """Receives each member that is newly excluded, and the reason."""
+    """Called with a newly excluded member and the reason."""
     on_forked: Callable[[str], None] = lambda peer: None
-    """Receives each peer that is newly found to have another history than this node."""
+    """Called once for each peer whose history is found to have diverged from this node's."""
 
 
 @dataclass(slots=True)
 class _Link:
-    """Tracks how far the two ends of a link have got with examining each other."""
+    """State of the evidence handshake on one link."""
 
     supports_evidence: bool
     """Whether the peer's version exchanges evidence."""
     has_evidence: bool = False
-    """This is true once the peer's evidence has arrived."""
+    """Whether the peer's evidence has arrived."""
     is_checked: bool = False
-    """This is true once the peer has examined itself by this node's evidence, and at once if it cannot."""
+    """Whether the peer has checked itself against our evidence. Starts as True for peers too old to do so."""
     term: int = 0
-    """The peer was in this term when it sent `digests`."""
+    """The peer's term when it sent `digests`."""
     digests: list[list[int]] = field(default_factory=list)
-    """Holds [index, digest] for each entry that the peer knows to be committed, until it has been compared."""
+    """[index, digest] of the peer's committed entries that we have not compared yet."""
 
 
 class RollbackDetector:
-    """Examines each new link before the replica may use it. Runs on the tick thread.
+    """The gatekeeper that vets each new link before the replica may use it. Runs on the tick thread.
 
     The `Dispatcher` passes it link events and evidence, and runs it as part of each step.
     """
@@ -85,35 +86,33 @@ class RollbackDetector:
     def __init__(
         self, replica: Replica, evidence: Evidence, ports: RollbackDetectorPorts, disabled: Collection[str] = ()
     ) -> None:
-        """`evidence` is what this node has saved. `disabled` names those of the `CHECKS` that a test switches off."""
+        """Start from the `evidence` saved on disk. Tests pass names from `CHECKS` in `disabled` to turn them off."""
         self._replica = replica
         self.evidence = evidence
         self._ports = ports
         self._disabled = disabled
         self._me = replica.me
         self._now = replica.ports.now
+        # Includes links that are not admitted yet.
         self._links: dict[str, _Link] = {}
-        """Holds every link, whether the replica may use it or not."""
+        # Peers that still need our latest evidence, because it was just saved or their send buffer was full.
         self._unsent: set[str] = set()
-        """These peers still need the newest evidence, because it was just saved or their link had no room for it."""
+        # Invariant: we never send a receipt newer than this one, the latest on disk.
         self._saved_receipt = evidence.receipts.setdefault(self._me, {})
-        """This is the newest receipt of this node that is durable. No later one may be sent."""
+        # Only entries appended after startup get receipts. Otherwise a rolled-back node would leave conflicting
+        # receipts behind (see `two_lives`) even though it has committed nothing new.
         self._start_index = replica.journal.last_index
-        """The log ended here at the start. Only later entries get receipts.
-
-        Otherwise a rolled-back node that has committed nothing new would leave the receipts of a second life behind.
-        """
+        # Every linked peer has a receipt up to this index.
         self._receipt_index = self._start_index
-        """Up to this index no linked peer lacks a receipt."""
         self.is_dirty = False
-        """This is true while the evidence has changes that are neither saved nor being saved."""
+        """Whether the evidence has changes that are neither saved nor being saved."""
         self._is_saving = False
+        # Earliest time of the next save.
         self._save_at = float("-inf")
-        """The next save may begin at this time."""
+        # Ignore pre-votes until this deadline or until all voters have connected: one of them may know of a rollback.
         self._roll_call_until = self._now() + limits.ROLL_CALL_SECONDS
-        """Pre-votes are ignored until this time, or until all voters are linked."""
+        # An excluded node stops its replica immediately, but keeps notifying its peers until it fails at this time.
         self._stop_at = float("-inf")
-        """If this node is excluded, it fails at this time. Until then it tells its peers."""
         promised_index = max(self._saved_receipt.values(), default=0)
         if promised_index > replica.journal.last_index and "own_log" not in disabled:
             self.exclude(self._me, ROLLED_BACK)
@@ -137,15 +136,15 @@ class RollbackDetector:
         self._unsent.discard(peer)
 
     def bars(self, peer: str, kind: object) -> bool:
-        """Return True if a `kind` message is to be ignored: `peer` is not admitted, or a pre-vote is early."""
+        """Return True if a message must be ignored: `peer` is not admitted, or it sent a pre-vote during roll call."""
         return peer not in self._replica.guard.linked or (kind in _PRE_VOTE_MESSAGES and self._is_awaiting_voters())
 
     def _is_awaiting_voters(self) -> bool:
-        """Return True shortly after the start, while a voter that may know of a rollback has not had time to link."""
+        """Return True shortly after startup, while a voter that may know of a rollback has not had time to connect."""
         return self._now() < self._roll_call_until and "roll_call" not in self._disabled
 
     def _admit(self) -> None:
-        """Give the replica exactly the links that it may use."""
+        """Hand verified links to the replica, and withdraw those that are now barred."""
         replica = self._replica
         evidence = self.evidence
         for peer, link in self._links.items():
@@ -158,7 +157,7 @@ class RollbackDetector:
             self._roll_call_until = float("-inf")
 
     def _send(self, peer: str) -> None:
-        """Send `peer` the evidence. If its link has no room, the next step tries again."""
+        """Send our evidence to `peer`. If its send buffer is full, retry on the next step."""
         link = self._links.get(peer)
         if link is None or not link.supports_evidence:
             return
@@ -187,7 +186,7 @@ class RollbackDetector:
                 digests.append([index, _digest(entry)])
         return digests
 
-    # The following methods draw conclusions from what a peer has sent.
+    # Evaluation of a peer's evidence.
 
     def examine(self, peer: str, message: Message) -> None:
         """Compare a peer's evidence with this node's, adopt what is new, and admit the peer if nothing is wrong."""
@@ -202,7 +201,7 @@ class RollbackDetector:
             for member, receipt in theirs.receipts.items()
             if not is_covered(receipt, by=our_receipts.get(member, {}))
         }
-        # Only a node itself can tell that it is behind its receipt. To others, a message may just have been overtaken.
+        # Only a node itself can tell that it is behind its own receipt. To others, it may be a reordered message.
         own_later_receipt = news.pop(self._me, None)
         if own_later_receipt and "own_receipt" not in self._disabled:
             self.exclude(self._me, ROLLED_BACK)
@@ -227,10 +226,10 @@ class RollbackDetector:
         self._admit()
 
     def _compare(self, peer: str, link: _Link) -> None:
-        """Compare the peer's committed entries with those that must be the same here. The others wait in `link`.
+        """Compare the peer's committed entries with those that must match here. The remaining digests stay in `link`.
 
-        An entry must be the same once it is committed here. A leader of the peer's term, or of a later one, must have
-        all of them.
+        An entry must match once it is committed here. A leader of the peer's term, or of a later one, must have all of
+        the peer's committed entries (Raft's Leader Completeness).
         """
         engine = self._replica.engine
         journal = self._replica.journal
@@ -246,9 +245,9 @@ class RollbackDetector:
                 self._separate(peer)
 
     def exclude(self, member: str, reason: str) -> None:
-        """Keep `member`, which may be this node, out of the cluster for good, and tell all peers.
+        """Permanently exclude `member`, which may be this node, from the cluster, and notify all peers.
 
-        Nothing happens if it is excluded already.
+        Does nothing if the member is already excluded.
         """
         if member not in self.evidence.excluded:
             self.evidence.excluded[member] = reason
@@ -258,14 +257,14 @@ class RollbackDetector:
             self._ports.on_excluded(member, reason)
 
     def _separate(self, peer: str) -> None:
-        """Keep `peer` away from this node for good, because their histories have forked."""
+        """Permanently bar `peer` from this node, because their histories have forked."""
         if peer not in self.evidence.forked:
             self.evidence.forked.append(peer)
             self._announce()
             self._ports.on_forked(peer)
 
     def _announce(self) -> None:
-        """Act on a new finding: have it saved without a pause, withdraw the links that it bars, and tell all peers."""
+        """React to a new exclusion or fork: save it immediately, withdraw the affected links, and notify all peers."""
         self.is_dirty = True
         self._save_at = float("-inf")
         self._admit()
@@ -295,7 +294,7 @@ class RollbackDetector:
             self._send(peer)
 
     def _renew_receipt(self) -> None:
-        """Raise this node's receipt, for admitted witnesses, to the last index that is committed and durable here."""
+        """Advance this node's receipt, for admitted witnesses, to the last index that is committed and durable here."""
         replica = self._replica
         index = min(replica.engine.commit_index, replica.journal.durable_index)
         if index <= self._receipt_index:
@@ -316,8 +315,8 @@ class RollbackDetector:
         return [peer for peer, link in self._links.items() if link.supports_evidence and not is_observer(peer)]
 
     def _save(self) -> None:
-        """Begin to save the evidence. Once it is durable, the next step sends it to the witnesses."""
-        # This is a token bucket. In a quiet cluster each change has its receipts at once, and a busy one pays little.
+        """Start saving the evidence. Once it is durable, the next step sends it to the witnesses."""
+        # Token bucket: a quiet cluster saves after every change, and a busy one is rate-limited.
         full_bucket_at = self._now() - limits.EVIDENCE_BURST * limits.EVIDENCE_SECONDS
         self._save_at = max(self._save_at, full_bucket_at) + limits.EVIDENCE_SECONDS
         self.is_dirty = False

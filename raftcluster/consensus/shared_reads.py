@@ -1,7 +1,7 @@
-"""Lets the linearizable reads that reach the tick thread in one turn share one confirmation of the leader.
+"""Batching of linearizable reads: those that reach the tick thread in one turn share one leadership confirmation.
 
-That is safe because the confirmation is requested after each of them has begun. A read that comes later never joins a
-confirmation that is under way, since a command may have been acknowledged in between.
+That is safe because the confirmation is requested after each of them has started. A later read never joins a
+confirmation in progress, since a command may have been acknowledged in between.
 
 Everything here runs on the tick thread.
 """
@@ -18,25 +18,25 @@ from raftcluster.errors import RaftclusterError
 
 @dataclass(slots=True, eq=False)
 class Read:
-    """Stands for one attempt at a read. One of its two callbacks is called once, unless it is dropped."""
+    """One attempt at a read. Exactly one of its two callbacks is called, once, unless the read is dropped."""
 
     on_ready: Callable[[], None]
     on_error: Callable[[RaftclusterError], None]
     group: ReadGroup | None = None
-    """The read has joined this group. It is None until then."""
+    """The group that the read has joined, or None until it joins one."""
 
 
 class ReadGroup:
-    """Holds the reads that share one confirmation."""
+    """The reads that share one leadership confirmation."""
 
     def __init__(self, queries: Queries) -> None:
         self._queries = queries
+        # Ordered set of the waiting reads, in order of arrival.
         self._reads: dict[Read, None] = {}
-        """The keys are the reads that wait, in the order of their arrival."""
         self._query: Query | None = None
 
     def add(self, read: Read) -> None:
-        """Let `read` join. Call this only before `confirm`."""
+        """Add `read` to the group. Must be called before `confirm`."""
         read.group = self
         self._reads[read] = None
 
@@ -46,7 +46,7 @@ class ReadGroup:
             self._query = self._queries.ask(self._on_ready, self._on_error, within=None)
 
     def drop(self, read: Read) -> None:
-        """Forget a read whose caller has given up. The others go on waiting."""
+        """Forget a read whose caller has given up. The other reads keep waiting."""
         self._reads.pop(read, None)
         if not self._reads and self._query is not None:
             self._queries.drop(self._query)

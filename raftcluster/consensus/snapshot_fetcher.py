@@ -1,11 +1,12 @@
-"""Decides when a node fetches a snapshot, so that one which cannot be stored floods neither the log nor the line.
+"""Backoff for snapshot fetches, so that a snapshot that cannot be stored floods neither the logs nor the network.
 
-The leader repeats its offer with every heartbeat, and does not know the receiver's disk. So the receiver holds back:
+The leader repeats its offer with every heartbeat, and knows nothing about the receiver's disk. The receiver therefore
+backs off:
 
-* While its disk has no room for even the first piece, it asks for nothing.
-* After a snapshot has not fitted, it asks again as soon as there is more room than at that attempt. Otherwise it asks
-  only after `NO_ROOM_SECONDS`, because the tables may have shrunk.
-* After any other failure it makes a short pause.
+* While its disk has no space for even the first piece, it requests nothing.
+* After a snapshot did not fit, it retries as soon as there is more free space than at that attempt. Otherwise it
+  retries only after `NO_ROOM_SECONDS`, because the tables may have shrunk.
+* After any other failure it pauses briefly.
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ from raftcluster.storage.ports import TableStore
 from raftcluster.transport.ports import MessageStream
 
 PAUSE_SECONDS: Final = 0.5
-"""After a failure, or a look at a disk without room, the offers of this time are ignored."""
+"""How long offers are ignored after a failure, or after finding too little disk space."""
 ASK_AGAIN_SECONDS: Final = 3.0
-"""A node without room for a snapshot asks for one offer in this time, since older leaders add their whole log."""
+"""Interval at which a node without enough space asks for an offer. Older leaders add their whole log to each."""
 NO_ROOM_SECONDS: Final = 600.0
-"""A snapshot that has not fitted is tried again after this long, even if there is no more room."""
+"""Time after which a snapshot that did not fit is retried, even if no more space is free."""
 
 log = logging.getLogger("raftcluster.node")
 
 
 class SnapshotFetcher:
-    """Fetches the snapshots of one node, one at a time and each on a thread of its own."""
+    """The fetcher of one node's snapshots. It fetches one at a time, each on its own thread."""
 
     def __init__(
         self,
@@ -58,20 +59,20 @@ class SnapshotFetcher:
         self._clock = clock
         self._failures = QuietLog(log, clock)
         self.progress: CopyProgress | None = None
-        """This describes the snapshot that is on its way, if there is one."""
+        """Progress of the snapshot being fetched, if any."""
         self._paused_until = 0.0
         self.no_room_until = 0.0
-        """Until this time the node should not make the leader repeat its offer."""
+        """Time until which the node should not prompt the leader to repeat its offer."""
+        # Free space at the start of the last snapshot that did not fit.
         self._too_few_bytes = 0
-        """This much space was free when the last snapshot that has not fitted began."""
+        # Until this time, fetch a snapshot only if clearly more than `_too_few_bytes` are free.
         self._too_few_until = 0.0
-        """Until this time, no snapshot is fetched unless clearly more than `_too_few_bytes` are free."""
 
     def begin(self, peer: str, name: str, on_done: Callable[[bool], None]) -> None:
-        """Fetch and install the snapshot of `peer`, unless it is too early for that. This never waits.
+        """Start fetching and installing the snapshot of `peer`, unless the fetcher is backing off. Never blocks.
 
-        In every case `on_done` is then given to `post`, with True if the snapshot was installed. `name` is the peer's
-        name for the log.
+        In every case `on_done` is eventually passed to `post`, with True if the snapshot was installed. `name` is the
+        peer's name for log messages.
         """
         if self._clock() < self._paused_until:
             self._post(partial(on_done, False))
@@ -80,7 +81,7 @@ class SnapshotFetcher:
             threading.Thread(
                 target=self._run, args=(peer, name, on_done), name="raftcluster-fetch", daemon=True
             ).start()
-        except RuntimeError as error:  # The process may not start any more threads.
+        except RuntimeError as error:  # The process cannot start any more threads.
             self._fail(name, error, on_done)
 
     def _run(self, peer: str, name: str, on_done: Callable[[bool], None]) -> None:
@@ -104,7 +105,7 @@ class SnapshotFetcher:
                 self._too_few_until = 0.0
             else:
                 self._paused_until = self._clock() + PAUSE_SECONDS
-                if self._store.health == "full":  # There was room for the spool, but not for the tables as well.
+                if self._store.health == "full":  # There was space for the spool file, but not for the tables too.
                     self._note_too_few(free_bytes)
             self._post(partial(on_done, is_installed))
             self._post(malloc.trim)  # When this runs, the replaced data is no longer held in memory.
@@ -129,7 +130,7 @@ class SnapshotFetcher:
         self._too_few_until = self._clock() + NO_ROOM_SECONDS
 
     def _fail(self, name: str, error: Exception, on_done: Callable[[bool], None]) -> None:
-        """End a fetch that has not got as far as a stream."""
+        """Finish a fetch that failed before its stream was open."""
         self._log_failure(name, error)
         self._paused_until = self._clock() + PAUSE_SECONDS
         self._post(partial(on_done, False))

@@ -1,18 +1,18 @@
-"""Sends and receives snapshots, each over a connection of its own and on a thread of its own.
+"""Sending and receiving of snapshots, each over its own connection and on its own thread.
 
 A snapshot is the sender's last durable checkpoint, read in one transaction while new checkpoints continue. The receiver
-spools it to a file, verifies its checksum, and then installs it. This is what travels::
+spools it to a file, verifies its checksum, and then installs it. The wire format is::
 
     receiver -> sender   nothing but the stream's kind
     sender -> receiver   {"index", "anchor", "size"}, then the blocks in pieces of bytes, then {"bytes", "sha256"}
     block                length (4 bytes, big endian), msgpack [table, [[key, value], ...]]
 
 `size` is an estimate of the bytes that follow, which older versions neither send nor read. `snapshot_fetcher` decides
-when the receiver asks for a snapshot, and `retention` keeps the entries that follow it. If the sender's store ends
-the read, {"error"} with the reason replaces the rest. Older versions take that for a damaged snapshot, and ask again.
+when the receiver requests a snapshot, and `retention` keeps the entries that follow it. If the sender's store aborts
+the read, {"error"} with the reason replaces the rest. Older versions treat that as a damaged snapshot, and retry.
 
-A transfer goes on for as long as it advances. The sender may be hostile, so the receiver bounds the snapshot's size,
-and a block that is larger than a frame is decoded row by row.
+A transfer has no time limit as long as it makes progress. The sender may be hostile, so the receiver limits the
+snapshot's size, and decodes a block that is larger than a frame row by row.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ def serve(
 ) -> None:
     """Send the newest checkpoint in `store` over `stream`. Runs on the stream's own thread.
 
-    `on_begin` is first called with the checkpoint's index. `first_index` returns where this node's log begins.
+    `on_begin` is called first, with the checkpoint's index. `first_index` returns the first index of this node's log.
 
-    Raises `Unavailable` if there is no checkpoint yet, if the stream stands still, and if the log has lost entries
-    that follow the checkpoint. The receiver could not catch up then, and the open transaction keeps disk space from
-    being reused. Raises as `Snapshot.chunks` does if the store ends the read.
+    Raises `Unavailable` if there is no checkpoint yet, if the stream stalls, or if the log has dropped entries that
+    follow the checkpoint. In the last case the receiver could not catch up anyway, and the open transaction keeps disk
+    space from being reused. Raises the same errors as `Snapshot.chunks` if the store aborts the read.
     """
     peer = progress.member
     estimate = store.estimate_snapshot_bytes()
@@ -86,7 +86,7 @@ def serve(
 
 
 def _reporting_errors(chunks: Iterator[Chunk], stream: MessageStream) -> Iterator[Chunk]:
-    """Pass the chunks on. If the store ends the read, tell the receiver why, because its operator is waiting."""
+    """Yield the chunks. If the store aborts the read, tell the receiver why, because its operator is waiting."""
     try:
         yield from chunks
     except (StorageFull, Unavailable) as error:
@@ -94,11 +94,11 @@ def _reporting_errors(chunks: Iterator[Chunk], stream: MessageStream) -> Iterato
         raise
 
 
-# The receiver uses the following functions.
+# Receiver side.
 
 
 def reserved_bytes() -> int:
-    """Return the free space that a snapshot leaves untouched while it is received."""
+    """Return how much disk space must stay free while a snapshot is received."""
     return 2 * limits.DISK_RESERVE_BYTES
 
 
@@ -117,10 +117,10 @@ def fetch(
 ) -> None:
     """Receive a snapshot from `stream` into the file `spool`, verify it, and install it in `store`.
 
-    In every case `on_done` is called once, with True if the snapshot was installed. The store may call it later, on its
-    own thread. If the snapshot could not be received, `on_error` is called before it.
+    In every case `on_done` is called once, with True if the snapshot was installed. The store may call it later, on the
+    store's own thread. If the snapshot could not be received, `on_error` is called first.
 
-    The file is unlinked before it is written, so that nothing of it is left whatever happens.
+    The file is unlinked before it is written, so that it never stays behind, whatever happens.
     """
     progress = progress or CopyProgress("")
     with ExitStack() as undo:
@@ -148,8 +148,8 @@ def fetch(
 def _receive(stream: MessageStream, file: BinaryIO, progress: CopyProgress) -> tuple[int, bytes]:
     """Write the blocks of a snapshot to `file`, and return the snapshot's index and its encoded anchor.
 
-    Raises `FrameError` if it is malformed or damaged, `Unavailable` if it stops arriving, and `StorageFull` if the
-    disk has no room for it.
+    Raises `FrameError` if the snapshot is malformed or damaged, `Unavailable` if the stream stalls, and `StorageFull`
+    if the disk has no space for it.
     """
     size = 0
     head = stream.receive(limits.FRAME_SECONDS)
@@ -191,12 +191,12 @@ def _read(file: BinaryIO, progress: CopyProgress) -> Iterator[Chunk]:
         table, rows = unpack_chunk(file.read(size))
         if table == Ring.FULL_NAME:
             for key, row in rows:
-                Ring.row(key, row)  # This checks the row: a node whose ring cannot be read could never start again.
+                Ring.row(key, row)  # Validate the row: a node whose ring is unreadable could never start again.
         yield table, rows
         progress.advance(file.tell())
 
 
-# The following functions define the content of a block. Backups use the same format.
+# The encoding of a block. Backups use the same format.
 
 
 def pack_chunk(table: str, rows: Sequence[Row]) -> bytes:
@@ -205,7 +205,7 @@ def pack_chunk(table: str, rows: Sequence[Row]) -> bytes:
 
 
 def unpack_chunk(data: bytes) -> Chunk:
-    """Return the table and the rows that `pack_chunk` has made `data` from.
+    """Decode the result of `pack_chunk` into the table and its rows.
 
     Raises `FrameError` if `data` holds anything but rows. Their keys and values are not checked.
     """

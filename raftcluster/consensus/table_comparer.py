@@ -1,20 +1,20 @@
-"""Compares the members' tables piece by piece while they run, and excludes a member whose tables differ.
+"""Online consistency check: compares the members' tables piece by piece, and excludes a member whose tables differ.
 
-Equal logs give equal tables only while `apply` is deterministic and disks keep their rows. So once per `Timing.compare`
-there is a *round*:
+Equal logs produce equal tables only as long as `apply` is deterministic and disks keep their rows. There is therefore a
+*round* once per `Timing.compare`:
 
-1. The leader chooses *spans* of rows: the next *slice* of an endless pass through all tables, a *sample* of the rows
-   written lately, and the spans that differed in the last round. It sends them in a `compare` message, with the index
-   that it has applied.
-2. Every peer answers with its `digests` of these spans, taken when it has applied exactly that index.
+1. The leader chooses *spans* of rows: the next *slice* of an endless pass through all tables, a *sample* of the
+   recently written rows, and the spans that differed in the last round. It sends them in a `compare` message, with its
+   applied index.
+2. Every peer replies with its `digests` of these spans, computed when it has applied exactly that index.
 3. The leader excludes a node, possibly itself, that differs twice in a row from a majority of the voters that agrees on
-   all spans. Other lasting differences are sent with each round, so that all nodes raise an alarm.
+   all spans. Other persistent differences are sent with each round, so that all nodes raise an alarm.
 
-A digest depends on the rows at that index alone, so checkpoints, restarts and snapshots do not affect it, and nothing
-is stored. The work of a round is bounded, whatever the load and the size of the tables.
+A digest depends only on the rows at that index, so checkpoints, restarts and snapshots do not affect it, and nothing is
+stored. The work of a round is bounded, whatever the load and the size of the tables.
 
-Two things never decide an exclusion. A difference in the ring of results may be no more than a rejection that an
-upgrade has reworded. And a table that was *copied* from a snapshot repeats the damage of its source, so it counts for a
+Two things never decide an exclusion. A difference in the ring of results may be just a rejection that an upgrade
+reworded. And a table that was *copied* from a snapshot inherits any damage from its source, so it counts toward a
 majority only after a whole pass on which all voters agreed.
 """
 
@@ -37,7 +37,7 @@ from raftcluster.internal import limits
 from raftcluster.storage.ports import Entry, Row, size_of
 
 DIVERGED: Final = "diverged"
-"""A member whose tables differ from those of the majority is excluded for this reason."""
+"""Exclusion reason for a member whose tables differ from those of the majority."""
 
 CHECKS: Final = {
     "slices": "A pass through all tables finds differences in old rows.",
@@ -46,11 +46,11 @@ CHECKS: Final = {
     "majority": "Only a majority of all voters excludes a member.",
     "copies": "A table that was copied from a snapshot does not count for that majority.",
 }
-"""Maps the name of every check to its rule. The simulation switches each one off to see a run fail."""
+"""The rule of every check, by name. The simulation disables each one in turn to confirm that a run then fails."""
 
 
 class KeySpan(NamedTuple):
-    """Stands for the rows of a table with start <= key < stop. A `stop` of None is the end of the table."""
+    """The rows of a table with start <= key < stop. A `stop` of None means the end of the table."""
 
     table: str
     start: bytes
@@ -58,33 +58,33 @@ class KeySpan(NamedTuple):
 
 
 class Disagreement(NamedTuple):
-    """Describes a span on which nodes differ."""
+    """A span on which nodes differ."""
 
     span: KeySpan
     groups: list[list[str]]
-    """The nodes within each group have equal rows."""
+    """The nodes, grouped so that those within a group have equal rows."""
     copies: list[str]
-    """These nodes have the table from a snapshot. That is noted here because they forget it when they restart."""
+    """Nodes that got the table from a snapshot. Recorded here because they forget that when they restart."""
 
 
 @dataclass(slots=True)
 class _Round:
-    """Collects the answers to one `compare` message at the leader."""
+    """The replies to one `compare` message, as collected by the leader."""
 
     number: int
     spans: list[KeySpan]
     deadline: float
-    """At this time the round is judged without the peers that have not answered."""
+    """Time at which the round is judged without the peers that have not replied."""
     awaited: set[str] = field(default_factory=set)
-    """These peers were asked, and have not answered yet."""
+    """Peers that were asked and have not replied yet."""
     digests: dict[str, list[bytes | None]] = field(default_factory=dict)
-    """Maps each node to one digest per span. A digest is None if the node's program does not have the table."""
+    """Each node's digests, one per span. A digest is None if the node's application does not have the table."""
     copied: dict[str, list[str]] = field(default_factory=dict)
-    """Maps each node to its copied tables, which do not count for a majority."""
+    """Each node's copied tables, which do not count toward a majority."""
 
 
 class TableComparer:
-    """Takes one node's part in the rounds. Runs on the tick thread.
+    """One node's part in the comparison rounds. Runs on the tick thread.
 
     It attaches itself to the replica's observer and to the dispatcher, which drives it.
     """
@@ -96,37 +96,36 @@ class TableComparer:
         on_disagreement: Callable[[Disagreement], None] = lambda disagreement: None,
         disabled: Collection[str] = (),
     ) -> None:
-        """`on_disagreement` receives each new lasting difference; one that ends in an exclusion, only at the leader.
+        """Attach to `replica` and `dispatcher`. Tests pass names from `CHECKS` in `disabled` to turn them off.
 
-        `disabled` names those of the `CHECKS` that a test switches off.
+        `on_disagreement` is called with each new persistent difference. For one that leads to an exclusion, it is
+        called only on the leader.
         """
         self._replica = replica
         self._dispatcher = dispatcher
         self._on_disagreement = on_disagreement
         self._disabled = disabled
         self.undecided: list[Disagreement] = []
-        """These differences have lasted for more than one round, but have led to no exclusion."""
+        """Differences that have persisted for more than one round without leading to an exclusion."""
         self.rounds = 0
-        """This node has taken digests for this many rounds."""
+        """Number of rounds for which this node has computed digests."""
+        # Start key of each table's next slice, with the table that has waited longest first. Followers track this too,
+        # so that a new leader continues the pass.
         self._cursors: dict[str, bytes] = {}
-        """Maps each table to the start of its next slice. The table that has waited longest comes first.
-
-        Followers keep track, too, so that a new leader continues the pass.
-        """
+        # By table, some recently written keys that have not been compared yet. No list is empty.
         self._written: dict[str, list[bytes]] = {}
-        """Maps a table to some keys that were written lately and are not compared yet. No list is empty."""
+        # The copied tables. A value is True if all voters have agreed since a pass through that table started.
         self._copied: dict[str, bool] = {}
-        """Holds the copied tables. A value is True if all voters have agreed since a pass through that table began."""
+        # The leader and its `compare` message, kept until this node has applied the message's index.
         self._request: tuple[str, Message] | None = None
-        """Holds the leader and its `compare` message, until the message's index is applied here."""
 
-        # A leader uses the following fields.
+        # Leader state.
         self._round: _Round | None = None
         self._next_round_at = replica.ports.now() + replica.timing.compare
+        # Differences left by the last round, both persistent and new.
         self._suspects: list[Disagreement] = []
-        """The last round has left these differences, whether they are lasting or new."""
+        # Whether all voters took part in the last round and agreed.
         self._is_unanimous = False
-        """This is true if all voters took part in the last round, and agreed."""
 
         dispatcher.handlers["compare"] = self._on_compare
         dispatcher.handlers["digests"] = self._on_digests
@@ -137,14 +136,14 @@ class TableComparer:
         observer.on_written = self._on_written
         observer.on_snapshot = self._on_snapshot
 
-    # Every node uses the following methods.
+    # Methods used on every node.
 
     def _on_applied(self, entry: Entry, machines: Collection[str]) -> None:
         self._former_on_applied(entry, machines)
         self._answer(entry[INDEX])
 
     def _on_written(self, written: Mapping[str, Iterable[bytes]]) -> None:
-        """Remember some of the keys that were written lately, for the samples."""
+        """Remember some of the recently written keys, for the samples."""
         for table, keys in written.items():
             self._written[table] = list(islice(keys, limits.COMPARE_SAMPLE_ROWS))
 
@@ -166,23 +165,23 @@ class TableComparer:
         self._answer(self._replica.engine.applied)
 
     def _update_tables(self) -> None:
-        """Restart the pass if the state machines at the applied index have other tables than before."""
+        """Restart the pass if the set of tables at the applied index has changed."""
         tables = dict.fromkeys(self._replica.applier.table_names, b"")
         if tables.keys() != self._cursors.keys():
             self._cursors = tables
 
     def _advance(self, spans: Iterable[KeySpan], was_unanimous: bool) -> None:
-        """Move the pass beyond the `spans` of a slice. `was_unanimous` tells how the round before has ended."""
+        """Move the pass beyond the `spans` of a slice. `was_unanimous` is the outcome of the previous round."""
         if not was_unanimous:
             self._copied = dict.fromkeys(self._copied, False)
         for position, (table, start, stop) in enumerate(spans):
             if table in self._cursors:
-                # A table goes to the end of the line, unless it has got only the rest of a slice and is not finished.
+                # A table moves to the back of the queue, unless it got only the remainder of a slice and is unfinished.
                 if position == 0 or stop is None:
                     del self._cursors[table]
                 self._cursors[table] = stop or b""
             if not start and table in self._copied:
-                # A pass through a copied table begins. If all agreed throughout the last one, the table counts again.
+                # A pass through a copied table starts. If all agreed throughout the last one, the table counts again.
                 has_passed = self._copied.pop(table)
                 if not has_passed:
                     self._copied[table] = True
@@ -206,15 +205,15 @@ class TableComparer:
         self._send(leader, answer)
 
     def _send(self, peer: str, message: Message) -> bool:
-        """Send `message` if `peer` understands it. Returns True if it was queued."""
+        """Send `message` if `peer` supports its type. Returns True if it was queued."""
         return self._dispatcher.can_send(peer, message["type"]) and self._replica.ports.send(peer, message)
 
     def _digest(self, span: KeySpan) -> bytes | None:
-        """Return the digest of the rows in `span`, or None if this node's program does not have that table."""
+        """Return the digest of the rows in `span`, or None if this node's application does not have that table."""
         return _digest_of(self._rows(span)) if span.table in self._cursors else None
 
     def _rows(self, span: KeySpan) -> list[Row]:
-        """Return the rows in `span` as they are applied, up to the bounds that define a digest."""
+        """Return the rows in `span` as of the applied index, up to the limits that define a digest."""
         overlay = self._replica.applier.overlay
         is_single_key = bool(span.start) and span.stop == span.start + b"\0"
         if is_single_key:
@@ -223,16 +222,16 @@ class TableComparer:
         return overlay.page(*span, limits.COMPARE_SPAN_ROWS, limits.COMPARE_SPAN_BYTES)
 
     def _report(self, lasting: Iterable[Disagreement]) -> None:
-        """Pass those of the `lasting` differences to `on_disagreement` that are not known as undecided yet."""
+        """Call `on_disagreement` for each of the `lasting` differences that is not already in `undecided`."""
         known = {each.span for each in self.undecided}
         for each in lasting:
             if each.span not in known:
                 self._on_disagreement(each)
 
-    # The leader asks with the following methods.
+    # Leader side: starting a round and collecting the replies.
 
     def _step(self) -> None:
-        """At the leader, judge the current round once no answer is to come, or begin the next when it is due."""
+        """On the leader, judge the current round once no more replies are expected, or start the next when due."""
         replica = self._replica
         current = self._round
         if not replica.engine.is_leader:
@@ -246,7 +245,7 @@ class TableComparer:
             self._on_due()
 
     def _on_due(self) -> None:
-        """Begin a round as soon as this leader has applied all that is committed."""
+        """Start a round, provided that this leader has applied all committed entries."""
         replica = self._replica
         # Links are ordered, so no follower is beyond the commit index when the request arrives.
         if replica.engine.applied == replica.engine.commit_index:
@@ -256,7 +255,7 @@ class TableComparer:
                 self._begin(peers)
 
     def _begin(self, peers: Iterable[str]) -> None:
-        """Choose the spans of a new round, take this node's digests, and ask `peers` for theirs."""
+        """Choose the spans of a new round, compute this node's digests, and ask `peers` for theirs."""
         replica = self._replica
         self.rounds += 1
         self._update_tables()
@@ -297,7 +296,7 @@ class TableComparer:
             rows = self._replica.applier.overlay.page(table, start, None, room, room_bytes)
             room -= len(rows)
             room_bytes -= size_of(rows)
-            if room > 0 and room_bytes > 0:  # Room is left, so the table has ended.
+            if room > 0 and room_bytes > 0:  # Budget is left, so the table has ended.
                 stop = None
             else:
                 last_key, _ = rows[-1]
@@ -306,7 +305,7 @@ class TableComparer:
         return found
 
     def _sample(self) -> dict[KeySpan, bytes]:
-        """Return spans of single rows that were written lately, with their digests. The tables take turns."""
+        """Return single-row spans of recently written rows, with their digests. The tables take turns."""
         found: dict[KeySpan, bytes] = {}
         room_bytes = 0 if "samples" in self._disabled else limits.COMPARE_BYTES
         while self._written and room_bytes > 0 and len(found) < limits.COMPARE_SAMPLE_ROWS:
@@ -321,7 +320,7 @@ class TableComparer:
         return found
 
     def _on_digests(self, peer: str, message: Message) -> None:
-        """Note a peer's answer in the current round. Raises `FrameError` if it has the wrong number of digests."""
+        """Record a peer's reply in the current round. Raises `FrameError` if it has the wrong number of digests."""
         current = self._round
         digests = message.get("digests")
         if current is None or message["number"] != current.number or peer not in current.awaited:
@@ -333,7 +332,7 @@ class TableComparer:
             current.copied[peer] = message["copied"]
         current.awaited.remove(peer)
 
-    # The leader judges a round with the following methods.
+    # Leader side: judging a round.
 
     def _judge(self, finished: _Round) -> None:
         """Exclude the outvoted nodes, and keep the other differences for the next round."""
@@ -350,7 +349,7 @@ class TableComparer:
             for node in _outvoted(decisive, earlier, voters, quorum):
                 self._dispatcher.rollback_detector.exclude(node, DIVERGED)
 
-        # An alarm does not end just because a voter that it names is away.
+        # An alarm must not clear just because a voter that it names is absent.
         excluded = self._dispatcher.rollback_detector.evidence.excluded.keys()
         away = voters - nodes - excluded
         found_spans = {each.span for each in found}
@@ -359,7 +358,7 @@ class TableComparer:
             if names_absent_voter and each.span not in found_spans:
                 found.append(each)
 
-        # Only a few differences are kept, so the lasting ones come first.
+        # Only a few differences are kept, so the persistent ones come first.
         found.sort(key=lambda each: each.span not in earlier)
         members = (voters | nodes) - excluded
         self._suspects = _distinct(found, members)
@@ -375,7 +374,7 @@ def _digest_of(rows: list[Row]) -> bytes:
 
 
 def _disagreements(finished: _Round, nodes: set[str], earlier: Mapping[KeySpan, Disagreement]) -> list[Disagreement]:
-    """Return the spans of a round on which `nodes` differ. `earlier` holds the differences of the round before."""
+    """Return the spans of a round on which `nodes` differ. `earlier` holds the previous round's differences."""
     found: dict[KeySpan, Disagreement] = {}
     names = sorted(nodes)
     columns = [finished.digests[node] for node in names]
@@ -415,9 +414,9 @@ def _outvoted(
 
 
 def _distinct(found: Iterable[Disagreement], members: Collection[str]) -> list[Disagreement]:
-    """Return the first disagreement for each way in which `members` are divided, and the first one in the ring.
+    """Return the first disagreement for each distinct partition of `members`, plus the first one in the ring.
 
-    Other nodes are left out of them, and at most `limits.COMPARE_SUSPECTS` are returned.
+    Nodes other than `members` are removed from them, and at most `limits.COMPARE_SUSPECTS` are returned.
     """
     kept: dict[object, Disagreement] = {}
     for span, groups, copies in found:

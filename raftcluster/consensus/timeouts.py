@@ -1,13 +1,13 @@
-"""Derives a replica's time-outs from the round trips to the other voters. This module does no input or output.
+"""Derivation of a replica's timeouts from the round-trip times to the other voters. This module does no I/O.
 
-`raftcluster.internal.round_trips` has the rule. This module chooses the line that each time-out depends on. Take the
-voters A and B in one town, and C 280 ms from both, while A leads:
+`raftcluster.internal.round_trips` has the formula. This module chooses the link that each timeout depends on. For
+example, take the voters A and B in one city, and C 280 ms from both, with A as the leader:
 
-* B waits for A as on a LAN, so the two fail over as quickly as without C. C waits for A five to eight round trips.
-* A commits with B, so it keeps the heartbeat of a LAN. C is a *far voter*, which gets fewer and larger appends.
-* Once A or B has failed, the other one needs C for a majority. So elections and CheckQuorum allow for the line to C.
+* B waits for A as on a LAN, so the two fail over as quickly as without C. C waits five to eight round trips for A.
+* A commits with B, so it keeps the LAN heartbeat. C is a *far voter*, which receives fewer and larger appends.
+* Once A or B has failed, the other needs C for a majority, so elections and CheckQuorum allow for the link to C.
 
-Time-outs decide only when something is tried, so a wrong measurement has no bearing on safety.
+Timeouts decide only when something is tried, so a wrong measurement does not affect safety.
 """
 
 from __future__ import annotations
@@ -20,44 +20,44 @@ from raftcluster.internal import limits
 from raftcluster.internal.round_trips import ANSWER, FAILURE, HEARTBEAT, SILENCE, stretched
 
 FAR_SECONDS: Final = 0.1
-"""A voter is far if its round trip is longer than that to the nearest majority by this much."""
+"""Margin by which a voter's round trip must exceed that of the nearest majority for the voter to count as far."""
 
 
 class Timeouts(NamedTuple):
-    """Holds the time-outs of one node in seconds, as they are for its present lines."""
+    """One node's timeouts in seconds, adapted to its current links."""
 
     majority_round_trip: float
-    """In this time the node can hear from the nearest majority of the voters, of which it is one itself."""
+    """Round-trip time to the nearest majority of the voters, which includes this node."""
     heartbeat: float
-    """A leader sends each follower an append at least this often, except for the far voters."""
+    """Maximum interval between a leader's appends to each follower, except the far voters."""
     far_voters: frozenset[str]
-    """A commit does not wait for these voters while the nearer ones answer."""
+    """Voters that a commit does not wait for as long as the closer ones answer."""
     far_heartbeat: float
-    """A leader sends the far voters an append at this interval."""
+    """Interval between a leader's appends to the far voters."""
     election: tuple[float, float]
-    """A follower that no longer hears its leader seeks an election after a random time between these two."""
+    """Range of the randomized election timeout of a follower that no longer hears its leader."""
     campaign: tuple[float, float]
-    """A node that knows no leader repeats its attempt at an election after a random time between these two."""
+    """Range of the randomized delay after which a node that knows no leader retries an election."""
     check_quorum: float
-    """A leader steps down when no majority has answered it for this long."""
+    """Time without an answer from a majority after which a leader steps down."""
     outage: float
-    """An outage begins when no leader has been heard to commit for this long."""
+    """Time without hearing a leader that commits after which an outage starts."""
 
 
 def derive(timing: Timing, voters: int, round_trips: Mapping[str, float], to_leader: float) -> Timeouts:
-    """Return the time-outs of a node whose time-outs on a LAN are `timing`.
+    """Return a node's timeouts, given its round-trip times.
 
     Args:
-        timing: No time-out is shorter than it is here.
-        voters: The number of all voters.
-        round_trips: The seconds of the round trip to each other voter that has a link to this node.
-        to_leader: The seconds of the round trip to the leader, or 0 if this node leads or has no link to a leader.
+        timing: The LAN timeouts, which are the lower bounds.
+        voters: The total number of voters.
+        round_trips: The round-trip time in seconds to each other voter that is linked to this node.
+        to_leader: The round-trip time in seconds to the leader, or 0 if this node is the leader or has no link to one.
     """
     nearest_first = [0.0, *sorted(round_trips.values())]
     quorum = voters // 2 + 1
     majority = max(nearest_first[:quorum])
     majority_after_failure = max(nearest_first[: quorum + 1])
-    # Near voters that are a majority need no patience with a far leader, because one of them would lead better.
+    # A nearby majority need not wait longer for a distant leader, because one of its voters would be a better leader.
     patience = min(to_leader, majority)
     far = {voter: seconds for voter, seconds in round_trips.items() if seconds >= majority + FAR_SECONDS}
     return Timeouts(

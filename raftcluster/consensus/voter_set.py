@@ -1,11 +1,11 @@
-"""Derives the cluster's voters from the log alone.
+"""The cluster's set of voters, derived from the log alone.
 
-The voters at index i are those of the checkpoint, changed by every membership entry up to i. So there is no second
-place that could disagree with the log after a restart, a truncation or a snapshot. (pysyncobj forgets appended changes
+The voters at index i are those of the checkpoint, modified by every membership entry up to i. There is thus no second
+copy that could disagree with the log after a restart, a truncation or a snapshot. (pysyncobj forgets appended changes
 at a restart, and stores uncommitted ones in snapshots: see lines 885-890, 1469 and 1508 of its `syncobj.py`.)
 
-One change is under way at a time, and each adds or removes one voter, so that any two consecutive majorities overlap
-(Raft's dissertation, section 4.1).
+Only one change is in progress at a time, and each adds or removes one voter, so that the majorities of any two
+consecutive configurations overlap (Raft dissertation, section 4.1).
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from raftcluster.codec import pack, unpack
 from raftcluster.errors import FrameError
 
 MEMBERSHIP = b"\x02"
-"""A membership entry begins with this type byte, which the engine defines."""
+"""Type byte of a membership entry, as defined by the engine."""
 
 
 class VoterChange(NamedTuple):
-    """Adds or removes one voter."""
+    """The addition or removal of one voter."""
 
     action: str
-    """The action is `add` or `rem`, as the engine spells them."""
+    """`add` or `rem`, as the engine spells them."""
     node: str
 
 
