@@ -1,4 +1,4 @@
 """The policy server, which answers Postfix's requests with the greylist's verdicts.
 
-Begin with `server`. A request is read by `poller` and `connection`, and parsed by `protocol`.
+Start with `server`. A request is read by `poller` and `connection`, and parsed by `protocol`.
 """

@@ -1,8 +1,8 @@
-"""Gives an overloaded node only as many checks as it decides in time. This module does no input or output.
+"""Admission control: gives an overloaded node only as many checks as it can decide in time. This module does no I/O.
 
-Without a limit, such a node would work only on checks whose answers were sent long ago, and would go on with them after
-the overload. So checks wait here, where they cost nothing once they are overdue. The newest goes first, because it has
-the most time left.
+Without a limit, such a node would work only on checks that were answered long ago, and would still be working through
+them after the overload. Checks therefore wait here, where they cost nothing once they are overdue. The queue is LIFO,
+because the newest check has the most time left.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 LEAST_CHECKS: Final = 16
-"""An overloaded node gets this many checks at once at first, and the limit never falls below that."""
+"""Initial and minimum number of concurrent checks on an overloaded node."""
 CALM_SECONDS: Final = 10.0
-"""The overload is over when no check has been overdue for this long."""
+"""Time without an overdue check after which the overload is over."""
 
 
 class CheckAdmission(Generic[T]):
-    """Holds the checks that wait for an overloaded node. Only the server's thread uses it."""
+    """The queue and adaptive concurrency limit for checks on an overloaded node. Used only by the server's thread."""
 
     def __init__(self, timely_seconds: float) -> None:
-        """The limit rises with each check that the node decides within `timely_seconds`, and falls with each other."""
+        """The limit rises with each check that is decided within `timely_seconds`, and falls with each slower one."""
         self._timely_seconds = timely_seconds
         self._limit = LEAST_CHECKS
         self._overdue_at = -math.inf
@@ -35,14 +35,14 @@ class CheckAdmission(Generic[T]):
         return now - self._overdue_at < CALM_SECONDS
 
     def admit(self, now: float) -> list[T]:
-        """Take out and return the waiting checks for which the node has room."""
+        """Dequeue and return the waiting checks for which the node has capacity."""
         room = min(len(self.waiting), self._limit - len(self._admitted_at))
         admitted = [self.waiting.popitem()[0] for _ in range(room)]
         self._admitted_at.update(dict.fromkeys(admitted, now))
         return admitted
 
     def note_overdue(self, check: T, now: float) -> None:
-        """Note that a check was answered without the node. If it is admitted, it still takes up its room."""
+        """Record that a check was answered without the node. If it was admitted, it still occupies its slot."""
         self._overdue_at = now
         if check in self.waiting:
             del self.waiting[check]
@@ -50,7 +50,7 @@ class CheckAdmission(Generic[T]):
             self._limit = LEAST_CHECKS
 
     def note_decided(self, check: T, now: float) -> None:
-        """Note that the node has finished with a check."""
+        """Record that the node has finished a check."""
         admitted_at = self._admitted_at.pop(check, None)
         if admitted_at is None:
             return

@@ -1,7 +1,7 @@
-"""Reads and writes on many non-blocking sockets at once.
+"""Batched reads and writes on many non-blocking sockets.
 
-Python lets other threads run during each system call, and then has to wait for its turn. The extension does so once for
-a batch.
+Python releases the GIL for each system call, and then has to wait to reacquire it. The C extension does that only once
+per batch.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from raftcluster.native import kernel
 
 @kernel
 def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OSError]:
-    """Return for each socket the bytes that it has, or its error. At the end of its stream the bytes are empty."""
+    """Return, for each socket, the bytes received or the error. The bytes are empty at the end of the stream."""
     results: list[bytes | OSError] = []
     for each in sockets:
         try:
@@ -25,7 +25,7 @@ def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OS
 
 @kernel
 def send_to_each(sockets: list[socket], messages: list[bytes]) -> list[int | OSError]:
-    """Return for each socket the number of bytes that it has taken of its message, or the error."""
+    """Send each socket its message, and return for each the number of bytes sent or the error."""
     results: list[int | OSError] = []
     for each, data in zip(sockets, messages, strict=True):
         try:

@@ -1,7 +1,8 @@
-"""A client's connection to the policy server: requests in, answers out, bounded both ways. It makes no system call.
+"""The state of one client connection to the policy server, with bounded buffers both ways. It makes no system calls.
 
-A connection has one check at a time. What arrives meanwhile is kept with its time of arrival, from which the deadline
-counts. Reading stops after `POLICY_WAITING_READS` such pieces, and while the client does not read its answers.
+A connection has one check at a time. Data that arrives in the meantime is kept with its arrival time, from which the
+deadline counts. Reading pauses after `POLICY_WAITING_READS` such reads, and while the client is not reading its
+answers.
 """
 
 from __future__ import annotations
@@ -14,35 +15,38 @@ from raftcluster.mail.policy.protocol import Parser, Request, response, to_mail
 from raftcluster.transport.sockets import Socket
 
 POLICY_UNSENT_BYTES: Final = 65_536
-"""When a client has left this many bytes of answers unread, its further requests wait."""
+"""High-water mark for unsent answers. Above it, the client's further requests wait."""
 POLICY_WAITING_READS: Final = 32
-"""A connection keeps the data of this many reads, of up to 2 KiB each, while their requests have to wait."""
+"""Maximum number of reads, of up to 2 KiB each, that a connection buffers while their requests wait."""
 
 
 OnRequest = Callable[["PolicyConnection", Request], str | None]
-"""Returns the action, or None if `answer` is called later."""
+"""Request handler. Returns the action, or None if `PolicyConnection.answer` will be called later."""
 
 
 class PolicyConnection:
-    """The server's thread only. A method that takes up the next request raises `FrameError` if that is malformed."""
+    """The buffers and request state of one client connection. Used only by the server's thread.
+
+    Any method that starts on the next request raises `FrameError` if that request is malformed.
+    """
 
     def __init__(self, client: Socket, on_request: OnRequest, now: float) -> None:
         self.socket = client
         self.unsent = b""
         self.is_checking = False
         self.has_eof = False
-        """Nothing more is read. A client may half-close and still wait for its answers."""
+        """Whether reading has ended. A client may half-close the connection and still wait for its answers."""
         self._on_request = on_request
+        # None while no received bytes are waiting.
         self._parser: Parser | None = None
-        """This is None while no received bytes wait."""
+        # Set when data arrives while too many answers are unsent, and cleared once all waiting requests have started.
         self._is_backed_up = False
-        """True if data came while too many answers were unread, until all waiting requests are taken up."""
+        # Data not yet fed to the parser, each piece with its arrival time.
         self._waiting: list[tuple[bytes, float]] = []
-        """The data that the parser has yet to get, each piece with the time of its arrival."""
         self.arrived_at = now
-        """The time at which the request arrived for which `on_request` was called last."""
+        """Arrival time of the request for which `on_request` was last called."""
+        # When the connection became idle, or the current request started.
         self._since = now
-        """The time at which the connection became idle or the current request began."""
 
     @property
     def awaits_answer(self) -> bool:
@@ -50,7 +54,7 @@ class PolicyConnection:
         return self.is_checking or (self._parser is not None and self._parser.has_policy_request)
 
     def begin_check(self, now: float) -> bool:
-        """Take up a mail that has arrived in one piece, unless anything else is under way.
+        """Start the check of a request that arrived in a single read. Returns False if the connection is busy.
 
         The connection's `events` stay the same.
         """
@@ -60,7 +64,7 @@ class PolicyConnection:
         return True
 
     def data_received(self, data: bytes, now: float, request: Request | None = None) -> None:
-        """Take up the requests in `data`, which is empty at the end of the stream.
+        """Process the requests in `data`, which is empty at the end of the stream.
 
         If the caller has already parsed all of `data` as one request, it passes that as `request`.
         """
@@ -80,14 +84,14 @@ class PolicyConnection:
         self._proceed(self._parser, now)
 
     def answer(self, action: str, now: float) -> None:
-        """Answer the current request. The next one follows in `data_sent`."""
+        """Queue the answer to the current request. `data_sent` starts the next request."""
         self.unsent += response(action)
         self.is_checking, self._since = False, now
 
     def data_sent(self, count: int, now: float) -> bool:
-        """Drop `count` bytes of `unsent`, and take up the requests that have waited.
+        """Drop the first `count` bytes of `unsent`, and process any waiting requests.
 
-        Returns True if the connection now only waits for a request.
+        Returns True if the connection is now idle, waiting only for a request.
         """
         self.unsent = self.unsent[count:]
         if self._parser is not None:
@@ -96,7 +100,7 @@ class PolicyConnection:
         return not (self.unsent or self.has_eof)
 
     def events(self) -> int:
-        """Return the events of epoll that the connection waits for. Without any, and without a check, it has ended."""
+        """Return the epoll events to wait for. A connection with no events and no running check is finished."""
         is_paused = self._is_backed_up or len(self._waiting) >= POLICY_WAITING_READS
         return (0 if is_paused or self.has_eof else EPOLLIN) | (EPOLLOUT if self.unsent else 0)
 

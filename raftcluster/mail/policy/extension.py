@@ -15,34 +15,33 @@ from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
 
 RESERVED_FILES: Final = 512
-"""This many open files are kept from Postfix's connections, for the disk, members, workers, look-ups and the web
-server."""
+"""File descriptors that Postfix's connections may not use, reserved for storage, peers, workers, DNS and the web."""
 
 
 log = logging.getLogger("raftcluster.service")
 
 _ERRORS: Final = ("overdue", "malformed", "rejected", "refused", "unended")
-"""The counters of the server that count a failed request or connection."""
+"""The server's counters of failed requests and connections."""
 
 
 class PolicySettings(NamedTuple):
-    """What a `Service` asks of the policy server."""
+    """The policy server's configuration, as given by a `Service`."""
 
     address: str | None
-    """Where it listens; None for no server."""
+    """The address to listen on, or None for no server."""
     deadline: float
-    """The seconds within which Postfix is answered."""
+    """Time in seconds within which Postfix gets an answer."""
 
 
 class PolicyExtension(Extension):
-    """Answers Postfix with the verdicts of the greylist. An arbiter answers nothing."""
+    """The extension that answers Postfix with the greylist's verdicts. On an arbiter it does not listen."""
 
     name = "policy"
 
     def __init__(self, greylist: GreylistExtension) -> None:
         self._greylist = greylist
         self.settings: PolicySettings | None = None
-        """A `Service` sets this before it enters `serving`. In a plain node it stays None."""
+        """Set by a `Service` before it enters `serving`. Stays None in a plain node."""
         self.server: PolicyServer | None = None
 
     def open(self, context: NodeContext) -> None:
@@ -94,7 +93,7 @@ class PolicyExtension(Extension):
 
 
 def _most_connections() -> int:
-    """Return the number of open files that Postfix's connections may take."""
+    """Return the maximum number of Postfix connections that the limit on open files allows."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     connections = min(limits.POLICY_CONNECTIONS, max(files - RESERVED_FILES, files // 2))
     if connections < limits.POLICY_CONNECTIONS:

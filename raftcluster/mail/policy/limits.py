@@ -5,4 +5,4 @@ from __future__ import annotations
 from typing import Final
 
 POLICY_CONNECTIONS: Final = 1_000
-"""By default, the policy server takes this many connections at once."""
+"""Default maximum number of concurrent connections to the policy server."""

@@ -11,7 +11,7 @@ from raftcluster.internal import forks
 
 
 def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """Return non-blocking sockets at all addresses of `host`. Raises `OSError`."""
+    """Return non-blocking listening sockets on all addresses of `host`. Raises `OSError`."""
     listeners = []
     with ExitStack() as opened:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)

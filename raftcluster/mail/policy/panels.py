@@ -1,4 +1,4 @@
-"""The policy server's panel on the dashboard for Grafana. Its alert rules are in rules.yml."""
+"""The policy server's panel on the Grafana dashboard. Its alert rules are in rules.yml."""
 
 from typing import Final
 

@@ -1,8 +1,8 @@
 """The sockets of the policy server, in one epoll set.
 
-Each request comes on a connection of its own. All that are ready are read before the first is checked, so that they
-share a log entry, and their answers are written together. asyncio would take them one by one, at several times the
-cost.
+Concurrent requests arrive on separate connections. All that are ready are read before the first is checked, so that
+they share a log entry, and their answers are written together. asyncio would handle them one by one, at several times
+the cost.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from raftcluster.mail.policy.protocol import GRAMMAR, has_policy_request, parse_
 
 log = logging.getLogger("raftcluster.policy")
 READ_BYTES: Final = 2_048
-"""A request of Postfix has about 700."""
+"""Size of one read. A request from Postfix has about 700 bytes."""
 REFUSED_CONNECTIONS: Final = 32
-"""Connections beyond the limit that stay open until their first bytes show whether they carry a request."""
+"""Maximum number of over-limit connections kept open until their first bytes show whether they carry a request."""
 REFUSED_SECONDS: Final = 1.0
-"""The longest wait for those bytes. Postfix sends its request as soon as it has connected."""
+"""Timeout for the first bytes of an over-limit connection. Postfix sends its request as soon as it connects."""
 _ONE: Final = struct.pack("Q", 1)
 
 
 class PolicyPoller:
-    """Waits for the sockets of the policy server, on the server's thread. Any thread may call `wake`."""
+    """The policy server's epoll loop. Runs on the server's thread, except that any thread may call `wake`."""
 
     def __init__(
         self,
@@ -49,16 +49,16 @@ class PolicyPoller:
         job: Job,
         count_unanswered: CountUnanswered,
     ) -> None:
-        """`limit` is for the number of connections; `warn` takes the kind of a problem and its message.
+        """Poll `listeners` for up to `limit` connections. `warn` accepts the kind of a problem and its message.
 
-        Failures for which no client is to blame count as failures of `job`. `count_unanswered` is told of each
-        request whose connection is closed without an answer.
+        Failures that are not a client's fault count as failures of `job`. `count_unanswered` is called for each request
+        whose connection is closed without an answer.
         """
         self._job = job
         self._count_unanswered = count_unanswered
-        self._refused: dict[int, tuple[socket.socket, float]] = {}  # By descriptor, with the time; the oldest first.
+        self._refused: dict[int, tuple[socket.socket, float]] = {}  # With accept time, by fd; oldest first.
         self.connections: dict[PolicyConnection, int] = {}
-        """Those that are open, with the events for which they are registered."""
+        """The open connections, each with the epoll events that it is registered for."""
         self.unflushed: set[PolicyConnection] = set()
         """Connections that have something to send."""
         self._limit, self._on_request, self._warn = limit, on_request, warn
@@ -66,17 +66,17 @@ class PolicyPoller:
         self._by_descriptor: dict[int, PolicyConnection] = {}
         self._epoll = select.epoll()
         self._waker = io.FileIO(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK), "w")
-        self._epoll.register(self._waker, select.EPOLLIN | select.EPOLLET)  # Each write is an edge: it is never read.
+        self._epoll.register(self._waker, select.EPOLLIN | select.EPOLLET)  # Edge-triggered, so it need never be read.
         for each in listeners:
             self._epoll.register(each, select.EPOLLIN)
 
     def wake(self) -> None:
-        """End the current or the next `wait`."""
-        with suppress(OSError, ValueError):  # It is closed.
+        """Interrupt the current or the next `wait`."""
+        with suppress(OSError, ValueError):  # The poller is closed.
             self._waker.write(_ONE)
 
     def wait(self, seconds: float) -> list[PolicyConnection]:
-        """Wait for connections that can be read, and return them. New connections are accepted meanwhile."""
+        """Wait for readable connections, and return them. New connections are accepted along the way."""
         readable = []
         for descriptor, _ in self._epoll.poll(seconds):
             if (connection := self._by_descriptor.get(descriptor)) is not None:
@@ -91,7 +91,7 @@ class PolicyPoller:
         return readable
 
     def read(self, connections: list[PolicyConnection], checks: dict[PolicyConnection, Mail]) -> None:
-        """Receive, and take up the requests. The usual ones go straight into `checks`, all others to `on_request`."""
+        """Read and process requests. Ordinary checks go straight into `checks`, and all others to `on_request`."""
         received, now = receive_from_each([each.socket for each in connections], READ_BYTES), time.monotonic()
         for connection, data, request in zip(connections, received, parse_requests(received, GRAMMAR), strict=True):
             if isinstance(request, Mail) and connection.begin_check(now):
@@ -111,7 +111,7 @@ class PolicyPoller:
                 self.fail(connection, error)
 
     def flush(self) -> None:
-        """Send as much as the sockets take."""
+        """Send as much pending output as the sockets accept."""
         connections, self.unflushed = self.unflushed, set()
         sent = send_to_each([each.socket for each in connections], [each.unsent for each in connections])
         now = time.monotonic()
@@ -130,7 +130,7 @@ class PolicyPoller:
                 self.fail(connection, error)
 
     def update(self, connection: PolicyConnection) -> None:
-        """Register the connection for its present events, or close it if it has ended."""
+        """Register the connection for the events that it now needs, or close it if it is finished."""
         events = connection.events()
         if not events and not connection.is_checking:
             self.disconnect(connection)
@@ -138,7 +138,7 @@ class PolicyPoller:
             self._register(connection, events)
 
     def fail(self, connection: PolicyConnection, error: Exception) -> None:
-        """Disconnect after an error, which must not reach the other clients."""
+        """Disconnect a client after an error, which must not affect the other clients."""
         if isinstance(error, FrameError):
             self._warn("malformed", f"{error.message}; the client is disconnected")
             self.disconnect(connection, "malformed")
@@ -148,7 +148,7 @@ class PolicyPoller:
             self.disconnect(connection, "error")
 
     def disconnect(self, connection: PolicyConnection, reason: str | None = "unended") -> None:
-        """Close at once, after the answers that the socket takes. An unanswered request is counted under `reason`."""
+        """Close now, after a best-effort send of pending answers. An unanswered request is counted under `reason`."""
         if reason is not None and connection.awaits_answer:
             self._count_unanswered(reason, 1)
         if connection.unsent:
@@ -159,18 +159,18 @@ class PolicyPoller:
         connection.socket.close()
 
     def close_silent(self, now: float) -> None:
-        """Close the connections beyond the limit that have sent nothing for `REFUSED_SECONDS`."""
+        """Close the over-limit connections that have sent nothing for `REFUSED_SECONDS`."""
         for descriptor, (_, accepted_at) in list(self._refused.items()):
             if now - accepted_at >= REFUSED_SECONDS:
                 self._close_refused(descriptor)
 
     def resume_accepting(self) -> None:
-        """Try again after a lack of descriptors or memory."""
+        """Resume accepting connections after running out of file descriptors or memory."""
         for descriptor in self._listeners:
             self._epoll.modify(descriptor, select.EPOLLIN)
 
     def replace_listeners(self, listener: socket.socket) -> None:
-        """Accept the clients that wait at the present listeners, and from then on those of this one."""
+        """Accept the clients queued on the current listeners, then replace those listeners with `listener`."""
         for each in self._listeners.values():
             self._accept(each)
         self.stop_listening()
@@ -178,7 +178,7 @@ class PolicyPoller:
         self._epoll.register(listener, select.EPOLLIN)
 
     def stop_listening(self) -> None:
-        """Accept no more connections. A second call does nothing."""
+        """Stop accepting connections. Idempotent."""
         while self._listeners:
             descriptor, listener = self._listeners.popitem()
             self._epoll.unregister(descriptor)
@@ -195,9 +195,9 @@ class PolicyPoller:
         self._epoll.close()
 
     def _register(self, connection: PolicyConnection, events: int) -> None:
-        """Tell epoll what a connection waits for.
+        """Set the epoll events that a connection waits for.
 
-        One without events leaves the set, since epoll would report a hang-up again and again.
+        A connection without events is removed from the set, since epoll would keep reporting a hang-up.
         """
         if self.connections[connection]:
             self._epoll.unregister(connection.socket)
@@ -207,7 +207,7 @@ class PolicyPoller:
             self.connections[connection] = events
 
     def _refuse(self, client: socket.socket) -> None:
-        """Close a connection beyond the limit as soon as it has sent something."""
+        """Arrange to close an over-limit connection as soon as it sends something."""
         if len(self._refused) >= REFUSED_CONNECTIONS:
             self._close_refused(next(iter(self._refused)))
         try:

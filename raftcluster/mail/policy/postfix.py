@@ -1,4 +1,4 @@
-"""The restriction for Postfix's main.cf that asks the policy server."""
+"""The restriction for Postfix's main.cf that queries the policy server."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftcluster.mail.policy.protocol import unavailable_action
 from raftcluster.mail.postconf import postconf
 
 log = logging.getLogger("raftcluster.policy")
-WATCHDOG_SECONDS: Final = 5  # the least time-out in Postfix, which must exceed the deadline of a check
+WATCHDOG_SECONDS: Final = 5  # Minimum for Postfix's timeout, which must exceed the deadline of a check.
 QUEUE_DIRECTORY: Final = "/var/spool/postfix"  # Postfix's default
 
 
@@ -21,7 +21,7 @@ def postfix_line(address: str, deadline: float, on_unavailable: Unavailable) -> 
     """Return the restriction to put at the end of Postfix's `smtpd_recipient_restrictions`.
 
     `address` is `inet:HOST:PORT` or `unix:PATH`. The default action, which Postfix takes when the policy server does
-    not answer at all, says the same as `on_unavailable`.
+    not answer at all, matches `on_unavailable`.
     """
     default = unavailable_action(on_unavailable)
     attribute = f"default_action={default}" if " " not in default else f"{{ default_action = {default} }}"
@@ -30,10 +30,11 @@ def postfix_line(address: str, deadline: float, on_unavailable: Unavailable) -> 
 
 
 def to_smtpd_address(address: str) -> str:
-    """Return the policy server's `address` as Postfix's smtpd reaches it.
+    """Return the policy server's `address` in the form in which Postfix's smtpd can reach it.
 
-    smtpd works in Postfix's queue directory, and with a chroot sees nothing else. A socket below that directory is
-    therefore named relative to it, which is right with and without a chroot. Any other socket is logged as a warning.
+    smtpd runs in Postfix's queue directory, and in a chroot sees nothing else. A socket below that directory is
+    therefore given as a relative path, which works with and without a chroot. Any other socket causes a warning in the
+    log.
     """
     kind, _, path = address.partition(":")
     if kind != "unix":
@@ -51,7 +52,7 @@ def to_smtpd_address(address: str) -> str:
 
 
 def queue_directory() -> str:
-    """Return Postfix's queue directory as `postconf` reports it, or Postfix's default where that is not possible."""
+    """Return Postfix's queue directory as reported by `postconf`, or Postfix's default if that fails."""
     try:
         return postconf("-xh", "queue_directory").strip() or QUEUE_DIRECTORY
     except Refusal:

@@ -1,15 +1,15 @@
-"""The Postfix policy delegation protocol, and its requests as greylist checks.
+"""The Postfix policy delegation protocol, and the conversion of its requests to greylist checks.
 
 The protocol is described in Postfix's SMTPD_POLICY_README. This module is pure.
 
 A request is a sequence of `name=value` lines and an empty line; a connection carries any number of requests. The answer
-to each is an `action=...` line and an empty line. Lines of a request may end in CR LF, as those of telnet do.
+to each is an `action=...` line and an empty line. Lines of a request may end in CR LF, as telnet's do.
 
-1. Attributes come in any order; unknown ones are ignored, and the last of a repeated name counts.
-2. A value may be empty and may contain any byte but a line feed. Bytes that are not UTF-8 become `\\xNN`, so the text
+1. Attributes come in any order. Unknown ones are ignored, and if a name is repeated, the last value wins.
+2. A value may be empty and may contain any byte but a line feed. Bytes that are not UTF-8 become `\\xNN`, so the string
    can be encoded again.
-3. Malformed input (a line without `=` or without a name, a line or request beyond the limits, an empty request) ends
-   the connection without an answer, because the protocol has no errors.
+3. Malformed input (a line without `=` or without a name, a line or request beyond the limits, an empty request) closes
+   the connection without an answer, because the protocol has no error responses.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
 
 POLICY_LINE_BYTES: Final = 8_192
-"""One attribute of a policy request may be this long."""
+"""Maximum length of one attribute line in a policy request."""
 POLICY_ATTRIBUTES: Final = 100
-"""A policy request may have this many attributes."""
+"""Maximum number of attributes in a policy request."""
 
 
 REQUEST_BYTES: Final = 8 * POLICY_LINE_BYTES
 NO_OPINION: Final = "DUNNO"
-"""Postfix goes on with its other restrictions."""
+"""The action that makes Postfix continue with its other restrictions."""
 UNKNOWN: Final = "unknown"
-"""This is Postfix's word for a client without a verified name, and for an address that a proxy has withheld.
+"""Postfix's placeholder for a client without a verified name, and for an address that a proxy withheld.
 
 Exim sends no name for such a client.
 """
@@ -46,7 +46,7 @@ RCPT: Final = "RCPT"
 OUTGOING: Final = "outgoing"
 Attributes = Mapping[str, str]
 Request = Mail | Attributes
-"""The mail to be checked; the attributes of a request that has none."""
+"""A parsed request: the mail to check, or the raw attributes if the request has no mail to check."""
 
 assert 2 * greylist_limits.ADDRESS_BYTES < REQUEST_BYTES, (
     "a sender and a recipient of the greatest length fit one request"
@@ -54,28 +54,28 @@ assert 2 * greylist_limits.ADDRESS_BYTES < REQUEST_BYTES, (
 
 
 class Parser:
-    """Finds the requests in the bytes of one connection.
+    """An incremental parser for the requests on one connection.
 
-    Call `feed` with the bytes, and then `next` until it returns None. Only one thread may use a parser.
+    Call `feed` with the received bytes, and then `next` until it returns None. Not thread-safe.
     """
 
     def __init__(self) -> None:
         self._buffer = bytearray()
+        # Length of the buffer's prefix that is known to contain no line feed.
         self._scanned = 0
-        """Bytes of the buffer that contain no line feed."""
         self._attributes: dict[str, str] = {}
+        # Lines and bytes of the current request that have been parsed so far.
         self._lines = self._bytes = 0
-        """Of the current request, as far as it is parsed."""
         self._error: FrameError | None = None
 
     @property
     def is_unfinished(self) -> bool:
-        """After `next` returned None: the beginning of a request has arrived."""
+        """Whether part of a request has arrived. Meaningful only after `next` has returned None."""
         return bool(self._buffer) or self._lines > 0
 
     @property
     def has_policy_request(self) -> bool:
-        """True if the unfinished or malformed input has declared itself a policy request, as a port scan does not."""
+        """Whether the unfinished or malformed input declared itself a policy request, which a port scan does not."""
         return self._attributes.get("request") == ACCESS_POLICY
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
@@ -85,7 +85,7 @@ class Parser:
     def next(self) -> Attributes | None:
         """Return the next complete request, or None.
 
-        Raises `FrameError` for malformed input, from then on at every call.
+        Raises `FrameError` for malformed input, and on every call after that.
         """
         if self._error is not None:
             raise self._error
@@ -136,13 +136,13 @@ class Parser:
 
 
 class Grammar(NamedTuple):
-    """The constants of `parse_requests`. The extension takes them, and the names, by their position."""
+    """The constants that `parse_requests` needs. The C extension reads these fields, and `names`, by position."""
 
     names: tuple[str, ...] = (
         *("request", "protocol_state", "sasl_username", "policy_context"),
         *("client_address", "client_name", "sender", "recipient", "instance", "helo_name"),
     )
-    """These are the names of the attributes that the server uses."""
+    """The names of the attributes that the server uses."""
     most_bytes: int = POLICY_LINE_BYTES
     most_lines: int = POLICY_ATTRIBUTES
     mail_type: type[Mail] = Mail
@@ -158,7 +158,7 @@ GRAMMAR: Final = Grammar()
 
 @kernel
 def parse_requests(received: list[bytes | OSError], grammar: Grammar) -> list[Request | None]:
-    """Parse each read that is exactly one small, well-formed request without CR, as a short cut past the `Parser`.
+    """Parse each read that is exactly one small, well-formed request without CR: a fast path that bypasses `Parser`.
 
     The result has None for every other read.
     """
@@ -180,7 +180,7 @@ def _whole_request(data: bytes, grammar: Grammar) -> Request | None:
     return to_mail(attributes) or {name: attributes[name] for name in grammar.names if name in attributes}
 
 
-@lru_cache(maxsize=512)  # Most answers differ only in the seconds that are left.
+@lru_cache(maxsize=512)  # Most answers differ only in the seconds remaining.
 def response(action: str) -> bytes:
     """Return the bytes that answer a request with this action.
 
@@ -205,15 +205,15 @@ def to_mail(attributes: Attributes) -> Mail | None:
 
 
 def is_outgoing(attributes: Attributes) -> bool:
-    """Return whether the request is about the mail of a local user.
+    """Return whether the request is about mail from a local user.
 
-    That is so if the client has authenticated, or if main.cf says `policy_context=outgoing`.
+    That is the case if the client has authenticated, or if main.cf sets `policy_context=outgoing`.
     """
     return bool(attributes.get("sasl_username")) or attributes.get("policy_context") == OUTGOING
 
 
 def has_policy_request(data: bytes) -> bool:
-    """Return True if the first bytes of a connection declare a policy request, as those of a port scan do not."""
+    """Return True if the first bytes of a connection declare a policy request, which a port scan's do not."""
     return f"request={ACCESS_POLICY}".encode() in data
 
 
@@ -225,7 +225,7 @@ def to_action(verdict: Verdict) -> str:
 
 
 def unavailable_action(on_unavailable: Unavailable) -> str:
-    """Return Postfix's action without a verdict, by the setting `on_unavailable`."""
+    """Return Postfix's action for when there is no verdict, according to the setting `on_unavailable`."""
     if on_unavailable != DEFER:
         return NO_OPINION
     return "DEFER_IF_PERMIT 4.3.0 Greylisting is temporarily unavailable, please try again later"

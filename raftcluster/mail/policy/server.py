@@ -1,22 +1,23 @@
 """The policy server: Postfix asks it about every recipient, and it answers with the greylist's verdict.
 
-Theory of operation. One thread serves all connections (`poller`). The mails of all requests that one turn has read are
-a batch, which the greylist takes without waiting. Their verdicts come on another thread as one list, or in
-parts if some wait for DNS. A queue hands them to the server's thread with one wake-up; it logs them and writes the
-answers together. The greylist answers within its deadline even without the cluster. Should the node hang, the server
-answers with the administrator's `on_unavailable`. Checks carry Postfix's `instance`: a repeated request gets the same
-verdict and counts once.
+One thread serves all connections (`poller`). The mails from all requests read in one turn of its loop form a batch,
+which is submitted to the greylist's `CheckIntake` without blocking. Their verdicts arrive on another thread as one
+list, or in parts if some wait for DNS. A queue hands them to the server's thread with a single wakeup, and that thread
+logs them and writes the answers together. The greylist answers within its deadline even without the cluster. If the
+node hangs, the server answers according to the setting `on_unavailable`. Checks carry Postfix's `instance`, so a
+repeated request gets the same verdict and counts once.
 
-1. Each request is answered within the deadline, or the connection is closed without an answer, as Postfix expects of a
-   server in trouble: after malformed input, an incomplete request, or answers that are not read. The greylist counts
-   such a request as a failed check, and so the alarms see it.
-2. All checks have the same time from their arrival, so the oldest batch is the next to be overdue. A verdict after its
-   deadline is dropped. A request that has waited behind another on its connection is a batch of its own.
+1. Each request is either answered within the deadline, or its connection is closed without an answer, as Postfix
+   expects of a server that has a problem. The latter happens after malformed input, an incomplete request, or when the
+   client does not read its answers. The greylist counts such a request as a failed check, so the alarms see it.
+2. All checks have the same timeout from their arrival, so the oldest batch is the next to become overdue. A verdict
+   that arrives after its deadline is dropped. A request that waited behind another on its connection is a batch of its
+   own.
 3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
-   clients and operators make them, and must not delay heartbeats.
-4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If that
-   thread hangs, this costs 0.2 s once, as `greylist.brief_reads` explains. That time is kept back from the deadline.
-5. Once a check has been overdue, `admission` limits how many the node gets at once.
+   clients and operators make them take, and must not delay heartbeats.
+4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If the tick
+   thread hangs, this costs 0.2 s once, as `greylist.brief_reads` explains. That time is reserved out of the deadline.
+5. Once a check has been overdue, `admission` limits the number of concurrent checks on the node.
 """
 
 from __future__ import annotations
@@ -65,18 +66,18 @@ from raftcluster.transport import sockets
 from raftcluster.transport.socket_file import SocketFile
 
 POLICY_IDLE_SECONDS: Final = 600.0
-"""This time-out is for clients that never end a request. Postfix keeps its connections."""
+"""Idle timeout of a connection, meant for clients that never finish a request. Postfix keeps its connections open."""
 
 
 log = logging.getLogger("raftcluster.policy")
 DEADLINE_MAX: Final = 60.0
-"""Postfix gives up after 100 s."""
+"""Upper limit of the `deadline` in seconds. Postfix itself gives up after 100 s."""
 RESERVE_SHARE: Final = 0.1
-"""The server answers earlier than its deadline by the time of one brief read, but by at most this share of it."""
+"""Maximum fraction of the deadline that the server reserves for one brief read, by answering that much earlier."""
 GREYLIST_SHARE: Final = 0.95
-"""The greylist gets this share of the server's time, so that its degraded verdict comes before the server's answer."""
+"""Fraction of the server's timeout that the greylist gets, so that its degraded verdict beats the server's fallback."""
 QUEUED_SECONDS: Final = 0.05
-"""A request that has waited for less than this joins the batch of those that have just arrived."""
+"""Maximum time that a request may have waited and still join the batch of those that have just arrived."""
 DURATION_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 SOURCE: Final = "policy"
 OTHER_STATES: Final = ("CONNECT", "EHLO", "HELO", "MAIL", "DATA", "BDAT", "END-OF-MESSAGE")
@@ -90,7 +91,7 @@ FULL: Final = (
 )
 
 _Answers = Sequence[Verdict | RaftclusterError | None]
-"""None stands for the end of the deadline."""
+"""The answers to some checks of a batch. None means that the deadline passed."""
 
 
 class _Batch:
@@ -102,11 +103,14 @@ class _Batch:
         self.asked_at = asked_at
         self.checks = checks
         self.waiting = dict(enumerate(checks.items()))
-        """Those without an answer, by their place."""
+        """The checks that have no answer yet, by their index in the batch."""
 
 
 class PolicyServer:
-    """Listens at `inet:HOST:PORT` or `unix:/PATH`. Any thread may call `start` and `close`, once each."""
+    """A Postfix policy server that listens on `inet:HOST:PORT` or `unix:/PATH`.
+
+    `start` and `close` may be called from any thread, once each.
+    """
 
     def __init__(
         self,
@@ -118,23 +122,23 @@ class PolicyServer:
         idle_seconds: float = POLICY_IDLE_SECONDS,
         request_seconds: float = core_limits.FRAME_SECONDS,
     ) -> None:
-        """`deadline` is hard: after this many seconds the setting `on_unavailable` is the answer."""
+        """`deadline` is a hard limit: after that many seconds, the setting `on_unavailable` determines the answer."""
         if not 0 < deadline <= DEADLINE_MAX:
             raise Rejected(
                 f"an invalid deadline: {deadline} s", subject="deadline", remedy=f"above 0, at most {DEADLINE_MAX} s"
             )
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
+        # Seconds after which a batch is overdue.
         self._patience = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
-        """A batch is overdue after this many seconds."""
         self._intake = CheckIntake.of(greylist)
         self._admission: CheckAdmission[_Batch] = CheckAdmission(self._patience / 2)
         self._address = parse_listen(listen)
         self._limit, self._idle_seconds, self._request_seconds = connections, idle_seconds, request_seconds
         self._connections: Collection[PolicyConnection] = ()
-        self._postfix_line = cache(postfix_line)  # It may run postconf and warn, and every `status` has it.
+        self._postfix_line = cache(postfix_line)  # Cached: it may run postconf and warn on every `status`.
         self._counts: Counter[str] = Counter()
         self.durations = [0] * (len(DURATION_BOUNDS) + 1)
-        """The number of checks that took up to each of `DURATION_BOUNDS` seconds, and longer."""
+        """Latency histogram: the number of checks in each bucket of `DURATION_BOUNDS`, plus an overflow bucket."""
         self.total_duration = 0.0
         self.asked_at = 0.0
         """The time of the last request in seconds since the epoch, or 0 if there was none."""
@@ -143,20 +147,20 @@ class PolicyServer:
         self._file: SocketFile | None = None
         self._job = Job(self._jobs, "checks of Postfix are not decided", probe=self._probe)
         self._has_seen_rcpt = False
+        # The SMTP state of the first request that arrived before any request at RCPT.
         self._other_state = ""
-        """The first state of the SMTP dialogue at which a request came before any at RCPT."""
+        # The next batch.
         self._checks: dict[PolicyConnection, Mail] = {}
-        """The next batch."""
+        # The connections in `_checks` whose request has already used up some of its time.
         self._queued: list[PolicyConnection] = []
-        """The connections in `_checks` whose request has already used up some of its time."""
+        # The batches with unanswered checks, oldest first.
         self._batches: OrderedDict[_Batch, None] = OrderedDict()
-        """Those that lack an answer, the oldest first."""
         self._answers: deque[tuple[_Batch, Sequence[int], _Answers]] = deque()
         self._is_asleep = self._is_closing = False
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Bind and serve. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
+        """Bind and start the server's thread. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
         thread = SupervisedPart("raftcluster-policy").new_thread(self._serve)
         with contextlib.ExitStack() as opened:
             try:
@@ -176,11 +180,11 @@ class PolicyServer:
         log.info("policy server at %s", self.address)
 
     def _open_listeners(self, opened: contextlib.ExitStack) -> list[sockets.Socket]:
-        """Listen, and have `opened` undo that. Raises `OSError`."""
+        """Open the listening sockets, and register their cleanup with `opened`. Raises `OSError`."""
         host, port = self._address
         if port is not None:
             return [opened.enter_context(each) for each in open_listeners(host, port, self._limit)]
-        # Access is controlled by the folder, such as Postfix's `private`.
+        # Access is controlled by the directory, such as Postfix's `private`.
         self._file = SocketFile(host, self._limit, lambda path: os.chmod(path, 0o666), self._jobs)
         listener = opened.enter_context(self._file.listen())
         opened.callback(self._file.close)
@@ -188,7 +192,7 @@ class PolicyServer:
 
     @property
     def address(self) -> str:
-        """The address as Postfix writes it, with the port that was bound."""
+        """The listening address in Postfix's notation, with the port that was actually bound."""
         return self._listen
 
     def postfix_line(self) -> str:
@@ -196,7 +200,7 @@ class PolicyServer:
         return self._postfix_line(self.address, self._deadline, self._greylist.known_settings.on_unavailable)
 
     def stats(self) -> dict[str, int]:
-        """Return the number of current connections, and the counters since the start.
+        """Return the number of open connections, and the counters since startup.
 
         The counters include `requests`, `pass`, `defer`, `degraded`, `overdue` and `malformed`.
         """
@@ -207,7 +211,7 @@ class PolicyServer:
         return len(self._connections) < self._limit
 
     def warnings(self) -> list[str]:
-        """Return advice to the operator while the server is full, or is asked only where nothing is decided."""
+        """Return warnings for the operator while the server is full, or has only been queried outside RCPT."""
         warnings = [] if self.has_room() else [FULL.format(limit=self._limit)]
         if self._other_state and not self._has_seen_rcpt:
             warnings.append(NOT_AT_RCPT.format(state=self._other_state))
@@ -224,18 +228,18 @@ class PolicyServer:
             self._thread.join()
 
     def _probe(self) -> None:
-        """Raise an error unless the server could accept a connection and start a check. Any thread may call this."""
+        """Raise an error unless the server could accept a connection and start a check. Callable from any thread."""
         os.close(os.eventfd(0, os.EFD_CLOEXEC))  # A connection needs a free descriptor.
         self._intake.probe()
 
     def _post(self, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
-        """Pass the answers of a batch to the server's thread. Any thread may call this."""
+        """Pass the answers of a batch to the server's thread. May be called from any thread."""
         self._answers.append((batch, places, answers))
         if self._is_asleep:
             self._is_asleep = False
             self._poller.wake()
 
-    # --- the server's thread
+    # The methods below run on the server's thread.
 
     def _serve(self) -> None:
         with contextlib.closing(self._job), contextlib.closing(self._poller), self._job.step():
@@ -249,9 +253,9 @@ class PolicyServer:
             self._shut()
 
     def _step(self, until: float) -> None:
-        """Wait for something to do, at most until that time; take up all requests, and send all answers."""
+        """Run one turn of the loop: wait for events until `until` at most, submit all requests, send all answers."""
         poller, answers = self._poller, self._answers
-        self._is_asleep = True  # before the look at the queue: a later verdict wakes the thread
+        self._is_asleep = True  # Set before checking the queue, so that a later verdict wakes the thread.
         if self._batches:
             until = min(until, next(iter(self._batches)).asked_at + self._patience)
         readable = poller.wait(0.0 if answers or self._checks else max(0.0, until - time.monotonic()))
@@ -284,7 +288,7 @@ class PolicyServer:
             self._answer(now, batch, list(batch.waiting), [None] * len(batch.waiting))
 
     def _on_request(self, connection: PolicyConnection, request: Request) -> str | None:
-        """Return the action, or None for a mail, which joins the next batch."""
+        """Return the action for a request, or None for a mail to check, which joins the next batch."""
         if isinstance(request, Mail):
             self._checks[connection] = request
             if time.monotonic() - connection.arrived_at >= QUEUED_SECONDS:
@@ -300,7 +304,7 @@ class PolicyServer:
         return NO_OPINION
 
     def _submit_queued(self, checks: dict[PolicyConnection, Mail]) -> None:
-        """Submit the checks that have waited behind others with the time that they have left, and take them out."""
+        """Remove from `checks` those that waited behind another request, and submit each with its remaining time."""
         for connection in self._queued:
             if connection in checks:
                 self._begin({connection: checks.pop(connection)}, connection.arrived_at)
@@ -308,7 +312,7 @@ class PolicyServer:
         self._batches = OrderedDict.fromkeys(sorted(self._batches, key=attrgetter("asked_at")))
 
     def _begin(self, checks: dict[PolicyConnection, Mail], asked_at: float) -> None:
-        """Submit the checks as one batch. Under overload, each one that needs the cluster waits for its admission."""
+        """Submit the checks as one batch. Under overload, each one that needs the cluster waits for admission."""
         self._counts["requests"] += len(checks)
         self._has_seen_rcpt = True
         if not self._admission.is_overloaded(time.monotonic()):
@@ -336,7 +340,7 @@ class PolicyServer:
         checks = batch.checks
         end = batch.asked_at + self._patience * GREYLIST_SHARE
         try:
-            # The server keeps the deadline and logs by itself, because its answer may be another one than the verdict.
+            # The server enforces the deadline and logs by itself, because its answer may differ from the verdict.
             self._intake.submit(partial(self._post, batch), [*checks.values()], end)
         except RaftclusterError as error:
             self._post(batch, range(len(checks)), [error] * len(checks))
@@ -346,13 +350,13 @@ class PolicyServer:
             self._admission.note_decided(batch, time.monotonic())
             self._counts["requests"] -= len(checks)
             for connection, mail in checks.items():
-                if len(checks) > 1:  # One client's mail must not end the connections of the others.
+                if len(checks) > 1:  # Retry singly: one bad mail must not close the other connections.
                     self._begin({connection: mail}, batch.asked_at)
                 elif connection in self._connections:
                     self._poller.fail(connection, error)
 
     def warn(self, kind: str, message: str) -> None:
-        """Count and log a problem, at most once a minute per kind: no client or outage may fill the log."""
+        """Count a problem, and log it at most once a minute per kind, so that no client or outage floods the log."""
         self._counts[kind] += 1
         self._problems.warning(f"policy client: {message}", kind)
 
@@ -363,7 +367,7 @@ class PolicyServer:
             log.warning(NOT_AT_RCPT.format(state=state))
 
     def _answer(self, now: float, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
-        """Log the answers to a part of a batch, and give them to the connections that still wait."""
+        """Log the answers to part of a batch, and queue them on the connections that are still waiting."""
         waiting, counts, connections, unflushed = batch.waiting, self._counts, self._connections, self._poller.unflushed
         answered, mails, verdicts = [], [], []
         for place, answer in zip(places, answers, strict=True):
@@ -407,10 +411,10 @@ class PolicyServer:
             self._job.note_success()
 
     def _without_verdict(self, error: RaftclusterError | None) -> tuple[Verdict, str]:
-        """Return the server's own verdict and its action: for an error, or because the deadline is over."""
+        """Return the server's fallback verdict and its action, after an error or once the deadline has passed."""
         is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
         chosen: Action = PASS if is_invalid else self._greylist.known_settings.without_cluster()
-        if is_invalid:  # an invalid request stays invalid: deferring the mail would block it for ever
+        if is_invalid:  # An invalid request stays invalid, so deferring would block the mail forever.
             self.warn("rejected", f"{error}; passed without greylisting")
         else:
             self.warn("overdue", f"{error or 'the node does not answer'}: answered without the cluster, {chosen}")
@@ -447,7 +451,7 @@ class PolicyServer:
 
 
 def parse_listen(listen: str) -> tuple[str, int | None]:
-    """Return (host, port) of `inet:HOST:PORT`, (path, None) of `unix:/PATH`. Raises `Rejected`."""
+    """Parse `inet:HOST:PORT` into (host, port), or `unix:/PATH` into (path, None). Raises `Rejected`."""
     kind, _, rest = listen.partition(":")
     if kind == "unix" and rest.startswith("/"):
         return rest, None
