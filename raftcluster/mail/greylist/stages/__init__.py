@@ -1,45 +1,45 @@
-"""The one way that every check takes, in five stages over a list of mails. A single check is a list of one.
+"""The pipeline that every check goes through: five stages over a list of mails. A single check is a list of one.
 
-The policy server, the library, workers and `explain` all take it. A setting changes what a stage does, and never
-selects other code. Read `pipeline`, which joins the stages, and `batch`, which they hand on. Then read the stages in
-order:
+The policy server, the library, workers and `explain` all use it. A setting changes what a stage does, and never selects
+a different code path. Read `pipeline`, which connects the stages, and `batch`, which they pass along. Then read the
+stages in order:
 
 =================  ===========================================================================================
-`stage1_screen`    sorts out the mail that is invalid or exempt. It gets its answer without a command.
-`stage2_pack`      packs each other mail into a command for the state machine.
-`stage3_decide`    has the cluster decide, or else this node's own table, or else the setting `on_unavailable`.
-`stage4_review`    sends mail round again from stage 2, if DNS or newer settings may change its verdict.
+`stage1_screen`    filters out invalid and exempt mail, which is answered without a command.
+`stage2_pack`      packs each remaining mail into a command for the state machine.
+`stage3_decide`    has the cluster decide, falling back to this node's own table or `on_unavailable`.
+`stage4_review`    re-runs a mail from stage 2 if DNS or newer settings may change its verdict.
 `stage5_answer`    writes the verdicts to the mail log, and hands them to the callers.
 =================  ===========================================================================================
 
-For example, Postfix asks about three mails at once. The first is for postmaster@, so stage 1 lets it pass. Stage 2
+For example, Postfix asks about three mails concurrently. The first is for postmaster@, so stage 1 lets it pass. Stage 2
 packs the other two, and stage 3 submits them in one operation. The cluster knows the second triplet, and defers the
-third. Stage 4 passes the second verdict on, and asks DNS about the third mail. If its client is in the SPF record of
-the sender's domain, the mail goes round again with that domain as its pool, because another host of the pool may have
-tried before. Stage 5 hands out each of the three answers as soon as it is final.
+third. Stage 4 passes the second verdict on, and queries DNS about the third mail. If its client is in the SPF record of
+the sender's domain, the mail is re-run with that domain as its pool, because another host of the pool may have tried
+before. Stage 5 delivers each of the three answers as soon as it is final.
 
-A list comes to `Pipeline.prepare` and `Pipeline.start` from `Greylist.submit_many`, `Greylist.check_many` or the policy
-server. `check_many` gives up between the two if a mail is invalid, so that it checks either all mails or none. A single
-check comes to `Collector.submit` from `Greylist.check` or `Greylist.submit`, which also serves the workers.
+Lists reach `Pipeline.prepare` and `Pipeline.start` from `Greylist.submit_many`, `Greylist.check_many` or the policy
+server. `check_many` aborts between the two calls if a mail is invalid, so that it checks either all mails or none. A
+single check reaches `Collector.submit` from `Greylist.check` or from `Greylist.submit`, which also serves the workers.
 
 The stages have these helpers:
 
-* `allowed_clients` tells stage 2 which client networks have earned a pass without a wait.
+* `allowed_clients` tells stage 2 which client networks have earned a pass without a delay.
 * `intake` is the interface through which the policy server and the health probes use stages 1 to 4.
-* `collector` joins single checks into one batch between stages 2 and 3.
-* `verdicts` words the outcomes of stage 3.
-* `overdue` keeps the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.
+* `collector` merges single checks into one batch between stages 2 and 3.
+* `verdicts` turns the outcomes of stage 3 into verdicts.
+* `overdue` enforces the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.
 
-The files use these words:
+Terms used in these files:
 
-* A *triplet* is the client's network, the sender and the recipient. Its *record* says when it was first seen.
+* A *triplet* is the client's network, the sender and the recipient. Its *record* stores when it was first seen.
 * A *pool* is a domain whose hosts count as one client, so that any of them may retry a mail.
-* An *alias* is a further key by which a command finds a record, such as that of its pool. Commands have none until all
-  members understand them, which `has_aliases` tells.
+* An *alias* is an additional key by which a command finds a record, such as the key of its pool. Commands have no
+  aliases until all members support them, as reported by `has_aliases`.
 * *Findings* are what the node has found out about a mail, and puts into its command. See `request.Findings`.
-* The *tick thread* runs Raft and applies the commands. It must never wait.
-* A `deadline` is a number of seconds, and an `end` is the moment of `time.monotonic()` at which they are over.
+* The *tick thread* runs Raft and applies the commands. It must never block.
+* A `deadline` is a duration in seconds, and an `end` is the `time.monotonic()` value at which it expires.
 
-A `.pxi` file has the loop of its stage in Cython. That loop only saves time: it leaves to Python each mail that it does
-not understand. So you need not read it to know what becomes of a mail.
+A `.pxi` file has the loop of its stage in Cython. That loop is only an optimization: it leaves every mail that it does
+not understand to the Python code. You need not read it to know what happens to a mail.
 """

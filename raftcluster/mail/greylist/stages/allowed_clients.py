@@ -1,8 +1,8 @@
-"""The clients that this node believes to be allowed: keys read from the table `allowed` as it grows.
+"""A cache of the clients that this node believes to be allowed, read incrementally from the table `allowed`.
 
-Only checks of these clients have the flag `CLIENT`, which makes the state machine look at the client. The state machine
-decides, so a wrong belief costs nothing, and is dropped after the check. A client that is missing here has to wait; the
-table is read again after a second at most.
+Only checks of these clients carry the flag `CLIENT`, which makes the state machine look up the client. The state
+machine has the final say, so a stale entry is harmless, and is dropped after the check. A client that is missing from
+the cache is greylisted as usual; the table is read again after a second at most.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES, network_in
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 LOOK_SECONDS: Final = 1.0
-"""After a check is answered, a changed table is read again if the last read is at least this old."""
+"""Minimum age of the last read at which a changed table is read again, after a check has been answered."""
 LATE_SECONDS: Final = 3.0
-"""If the last read of a changed table is this old, the table is read before the check is submitted."""
+"""Age of the last read at which a changed table is read before a check is submitted."""
 
 
 class AllowedClients:
-    """The keys of the clients that this node believes to be allowed. Any thread may call it."""
+    """The keys of the clients that this node believes to be allowed. May be used from any thread."""
 
     def __init__(self, host: Host, machine: str, brief_reads: BriefReads | None = None) -> None:
         self._brief_reads = brief_reads or BriefReads()
         self._host = host
         self._machine = machine
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
-        """This lock is never held while waiting for the tick thread."""
+        # Never held while waiting for the tick thread.
+        self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
         self.keys: set[bytes] = set()
-        """These are the keys of the clients that are believed to be allowed."""
+        """Keys of the clients that are believed to be allowed."""
+        # Sequence number of the last key that was read.
         self._last_sequence = 0
-        """The sequence of the last key that was read."""
         self._is_stale = True
+        # Earliest `time.monotonic()` at which the table may be read again.
         self._next_read_at = -LATE_SECONDS
-        """The moment of `time.monotonic()` from which the table may be read again."""
         host.on_apply(machine, self._on_apply)
 
     @property
@@ -70,7 +70,7 @@ class AllowedClients:
             more = len(keys) == limits.SCAN_ROWS
 
     def _read_page(self, after: int, deadline: float) -> tuple[list[bytes], int]:
-        """Return the next keys after this sequence, and the sequence of the last one."""
+        """Return the next page of keys after sequence number `after`, and the sequence number of the last one."""
         return self._host.query(
             self._machine, lambda tables, _: read_allowed(tables, after, limits.SCAN_ROWS), deadline=deadline
         )
@@ -79,9 +79,9 @@ class AllowedClients:
         return bool(self.keys) and client_key(network) in self.keys
 
     def note_results(self, commands: Sequence[bytes], results: Sequence[Value]) -> None:
-        """Drop the clients that the state machine has not allowed, and read new ones if that is due.
+        """Drop the clients that the state machine did not allow, and read new ones if a refresh is due.
 
-        The tick thread calls this, so the read does not wait.
+        Called on the tick thread, so the read does not block.
         """
         if self.keys:
             for command, result in zip(commands, results, strict=True):

@@ -1,4 +1,4 @@
-"""Validates the mails of `check_many`, and collects their verdicts in the same order. Nodes and workers use it."""
+"""Validation of the mails of `check_many`, and collection of their verdicts in order. Used by nodes and workers."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 Answer = Verdict | RaftclusterError
 OnAnswers = Callable[[Sequence[int], Sequence[Answer]], None]
-"""Receives the places of some mails in their list, and the answer for each."""
+"""Callback that receives the places (indexes in the caller's list) of some mails, and the answer for each."""
 
 
 def answer_one(on_answers: OnAnswers, place: int, verdict: Verdict | None, error: RaftclusterError | None) -> None:
-    """Pass the verdict or the error of the single mail at `place` to a callback that takes lists."""
+    """Pass the verdict or the error of the single mail at `place` to a callback that expects lists."""
     on_answers((place,), (verdict or cast(RaftclusterError, error),))
 
 
 def to_mails(mails: Iterable[Mail]) -> list[Mail]:
-    """Copy the mails to a list that the caller cannot change. Raises `Rejected` if `mails` is no collection."""
+    """Copy the mails to a list that the caller cannot change. Raises `Rejected` if `mails` is not a collection."""
     if isinstance(mails, (Mail, str, bytes, dict)) or not isinstance(mails, Iterable):
         raise invalid("mails", mails, "give a list of Mail")
     return list(mails)
 
 
 def check_types(mail: object) -> None:
-    """Raise `Rejected` for an argument of a check that has the wrong type."""
+    """Raise `Rejected` if an argument of a check has the wrong type."""
     if not isinstance(mail, Mail):
         raise invalid("mail", mail, "give a Mail")
     given: dict[str, object] = mail._asdict()
@@ -49,14 +49,14 @@ def check_types(mail: object) -> None:
 
 
 def check_valid(mail: Mail) -> None:
-    """Raise `Rejected` for a mail that can have no verdict."""
+    """Raise `Rejected` if the mail is invalid, and so can have no verdict."""
     check_types(mail)
     network_of(mail.client, 32, 128)
     normal_recipient(mail.recipient)
 
 
 def check_mail(mail: Mail, place: int) -> None:
-    """Raise `Rejected` if the mail at `place` of a list can never be checked."""
+    """Raise `Rejected`, naming the mail's `place` in its list, if the mail is invalid."""
     try:
         check_valid(mail)
     except Rejected as error:
@@ -64,10 +64,10 @@ def check_mail(mail: Mail, place: int) -> None:
 
 
 class AnswerSheet:
-    """Collects the answers to a list of mails, which arrive in parts. Any thread may call it."""
+    """The answers to a list of mails, which arrive in parts. May be used from any thread."""
 
     def __init__(self, mails: list[Mail], on_done: Callable[[], None]) -> None:
-        """`on_done` is called when each mail has its answer."""
+        """`on_done` is called once every mail has its answer."""
         self.mails = mails
         self._on_done = on_done
         self._answers: list[Any] = [None] * len(mails)
@@ -77,7 +77,7 @@ class AnswerSheet:
             on_done()
 
     def put(self, places: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
-        """Take the answers at `places`, which ascend."""
+        """Store the answers for `places`, which must be in ascending order."""
         with self._lock:
             if len(places) == len(self._answers):
                 self._answers[:] = answers
@@ -90,7 +90,7 @@ class AnswerSheet:
         self._on_done()
 
     def verdicts(self, overdue: Callable[[Mail], Verdict] | None = None) -> list[Verdict]:
-        """Return the verdicts so far, and those of `overdue` for the other mails.
+        """Return the verdicts received so far, filling in those of unanswered mails by calling `overdue`.
 
         Raises the first error among the answers.
         """

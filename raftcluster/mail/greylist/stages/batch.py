@@ -1,4 +1,4 @@
-"""The list of mails that the stages hand on, and what they can make of a mail."""
+"""The batch of mails that the stages pass along, and the possible outcomes for a mail."""
 
 from __future__ import annotations
 
@@ -22,36 +22,36 @@ def _not_started(places: Sequence[int], answers: Sequence[Answer]) -> None:
 
 @dataclass(slots=True)
 class MailBatch:
-    """Mails that are to be decided under one revision of the settings, by one deadline.
+    """Mails to be decided under one revision of the settings, with one deadline.
 
-    Each sequence has an item for each mail. An index into them is called `at`, and a mail's index in the caller's list
-    is its `place`. The two differ once a mail has left the batch.
+    The sequences are parallel, with one item per mail. An index into them is called `at`, and a mail's index in the
+    caller's list is its `place`. The two differ once a mail has left the batch.
     """
 
-    # Stage 1 makes the batch with these fields.
+    # Set by stage 1, which creates the batch.
     current: SettingsRevision
     places: Sequence[int]
     mails: Sequence[Mail]
     findings: Sequence[Findings]
 
-    # Stage 2 fills these in.
+    # Filled in by stage 2.
     commands: Sequence[bytes] = ()
     request_ids: Sequence[bytes | None] = ()
-    """A mail has a request id if its caller has named the SMTP transaction."""
+    """Each mail's request id, or None if its caller did not name the SMTP transaction."""
     inherited_keys: Sequence[Sequence[bytes]] = ()
-    """These are the keys under which a previous greylister may have stored each mail.
+    """For each mail, the keys under which a previous greylister may have stored it.
 
-    At a site that has had none, this sequence stays empty.
+    Empty at a site that had no previous greylister.
     """
 
-    # These are set when the batch is started.
+    # Set when the batch is started.
     on_answers: OnAnswers = _not_started
-    """This callback gets each place once, with its final answer."""
+    """Callback that receives each place once, with its final answer."""
     end: float = 0.0
-    """The deadline is over at this moment of `time.monotonic()`."""
+    """The `time.monotonic()` value at which the deadline expires."""
 
     def part(self, ats: Sequence[int]) -> MailBatch:
-        """Return a batch of the mails at these ascending indexes. This batch must be packed."""
+        """Return a batch of the mails at these ascending indexes. This batch must already be packed."""
         if len(ats) == len(self.mails):
             return self
         return MailBatch(
@@ -72,9 +72,9 @@ class MailBatch:
         return self.part([at for at in range(len(self.mails)) if at not in left_out])
 
     def under(self, current: SettingsRevision, request_ids: Sequence[bytes | None]) -> MailBatch:
-        """Return a batch of the same mails under other settings. It has to be packed again.
+        """Return a batch of the same mails under different settings. The new batch must be packed again.
 
-        An SPF result may mean something else under these settings, so SPF is open again.
+        An SPF result may mean something else under those settings, so each mail's `is_spf_open` is set again.
         """
         findings = [
             each._replace(request_id=request_id, is_spf_open=True)
@@ -84,27 +84,27 @@ class MailBatch:
 
 
 class Outdated(NamedTuple):
-    """The outcome of a check that was not decided, because it was made under older settings than these."""
+    """The outcome of a check that was not decided because it was packed under settings older than `current`."""
 
     current: SettingsRevision
     is_id_used: bool
-    """True if this is the cluster's answer. The cluster would then give it again for the same request id."""
+    """Whether this outcome came from the cluster, which would return it again for the same request id."""
 
 
 Outcome = Verdict | Outdated | RaftclusterError
-"""Stage 3 makes one of these of each mail. An error is one that no setting turns into a verdict, such as `Forked`."""
+"""The result of stage 3 for one mail. An error is one that no setting turns into a verdict, such as `Forked`."""
 OnDecided = Callable[[MailBatch, Sequence[Outcome]], None]
-"""Receives a batch or a part of it, with the outcome of each of its mails."""
+"""Callback that receives a batch or part of one, with the outcome of each of its mails."""
 
 
 class Deciding(Protocol):
-    """Stage 3. This is the `Decider`, or the dry run of `explain`."""
+    """The interface of stage 3, implemented by `Decider` and by the dry run of `explain`."""
 
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
-        """Decide about a packed batch without waiting. `on_decided` gets each mail once, on any thread."""
+        """Decide a packed batch without blocking. `on_decided` receives each mail once, on any thread."""
 
     def overdue(self, mail: Mail) -> Verdict:
-        """Return at once the degraded verdict for a mail that the node cannot decide in time."""
+        """Immediately return the degraded verdict for a mail that the node cannot decide in time."""
 
 
 def pick(items: Sequence[T], ats: Sequence[int]) -> Sequence[T]:

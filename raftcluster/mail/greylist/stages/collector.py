@@ -1,6 +1,6 @@
-"""Joins single checks into batches, between stages 2 and 3.
+"""Batching of single checks, between stages 2 and 3.
 
-Each caller has screened and packed its mail on its own thread. The checks that gather until the next turn of the tick
+Each caller screens and packs its mail on its own thread. The checks that accumulate until the next turn of the tick
 thread then share one operation in the log, and one pass through the later stages.
 """
 
@@ -26,18 +26,18 @@ from raftcluster.mail.greylist.stages.stage5_answer import Answering, OnVerdict
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 FLUSH_SECONDS: Final = 0.5
-"""If the tick thread has not started the collected checks after this long, the watch for overdue checks does."""
+"""Timeout after which the `OverdueWatch` starts the collected checks, if the tick thread has not done so."""
 STEP_SECONDS: Final = 0.02
-"""Single checks whose deadlines are within one step share a batch, and the deadline of the first."""
+"""Granularity of deadlines: single checks whose deadlines fall in one step share a batch, and the first's deadline."""
 
 _Group = tuple[SettingsRevision, str, float]
-"""Checks can share a batch if they have the same settings, the same source, and deadlines in the same step."""
+"""Batching key of a check: its settings, its source, and the step in which its deadline falls."""
 _Single = tuple[_Group, MailBatch, OnVerdict, float, float]
-"""A collected check has its group, its batch of one, its callback, the moment of its call, and its deadline."""
+"""A collected check: its group, its batch of one, its callback, the time of the call, and its deadline."""
 
 
 class Collector:
-    """Starts single checks, and keeps their deadlines. Any thread may call it."""
+    """The entry point for single checks, which batches them and enforces their deadlines. Callable from any thread."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class Collector:
         watch: OverdueWatch,
         call_soon: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`catch_up` reads what is stale, and returns the settings. `call_soon` runs work on the tick thread."""
+        """`catch_up` refreshes stale state and returns the settings. `call_soon` runs work on the tick thread."""
         self._catch_up = catch_up
         self._pipeline = pipeline
         self._answering = answering
@@ -63,7 +63,7 @@ class Collector:
     def submit(
         self, callback: OnVerdict, mail: Mail, source: str, deadline: float, current: SettingsRevision | None = None
     ) -> None:
-        """Check a mail, as `Greylist.submit` does. A caller that knows that nothing is stale may give the settings.
+        """Check a mail, as `Greylist.submit` does. A caller that knows that nothing is stale may pass `current`.
 
         Raises `Rejected` for an invalid argument, and `Forked` in a forked process. The callback is then not called.
         """
@@ -98,7 +98,7 @@ class Collector:
             raise
 
     def _flush(self) -> None:
-        """Start the collected checks. Several threads may do so at once if the tick thread hangs or has ended."""
+        """Start the collected checks. Several threads may do so concurrently if the tick thread hangs or has exited."""
         self._watch.remove(self._flush)
         self._bell.answer()
         groups: defaultdict[_Group, list[_Single]] = defaultdict(list)
@@ -130,7 +130,7 @@ class Collector:
 
 
 def _joined(singles: Sequence[MailBatch]) -> MailBatch:
-    """Return one batch for several packed batches of one mail each."""
+    """Merge several packed single-mail batches into one batch."""
     if len(singles) == 1:
         return singles[0]
     return MailBatch(

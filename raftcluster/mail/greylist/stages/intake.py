@@ -42,14 +42,17 @@ class CheckIntake:
         probe_log: Callable[[], None],
         count_unanswered: CountUnanswered,
     ) -> None:
-        """`catch_up` returns the settings for a check. `probe_log` passes an empty list of verdicts to the mail log."""
+        """Wrap the pipeline of one `Greylist`.
+
+        `catch_up` returns the settings for a check. `probe_log` passes an empty list of verdicts to the mail log.
+        """
         self._pipeline = pipeline
         self._screen = screen
         self._settings = settings
         self._catch_up = catch_up
         self._probe_log = probe_log
         self.count_unanswered = count_unanswered
-        """Counts requests that received no verdict, given the reason and their number."""
+        """Callback that counts requests that received no verdict, given the reason and their number."""
 
     @staticmethod
     def of(greylist: _IntakeOwner) -> CheckIntake:
@@ -59,7 +62,8 @@ class CheckIntake:
     def submit(self, on_answers: OnAnswers, mails: Sequence[Mail], end: float) -> None:
         """Start checking `mails`, and pass their answers to `on_answers` as `Pipeline.start` describes.
 
-        The verdicts are not logged. If the node hangs, no answer may come by `end`, and the caller must supply one.
+        The verdicts are not logged. If the node hangs, answers may be missing at `end`, and the caller must supply
+        them.
         """
         batch, sorted_out = self._pipeline.prepare(self._catch_up(), mails)
         self._pipeline.start(batch, sorted_out, on_answers, end)

@@ -1,4 +1,4 @@
-"""Keeps the deadline of checks while the tick thread, which usually times them out, is itself held up."""
+"""A watchdog that enforces the deadlines of checks while the tick thread, which normally does so, is stalled."""
 
 from __future__ import annotations
 
@@ -14,58 +14,58 @@ from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.verdict import Verdict
 
 GRACE_SECONDS: Final = 1.0
-"""A check with a short deadline waits up to this much longer, because the node may report a timeout late."""
+"""Maximum extra wait for a check with a short deadline, because the node may report a timeout late."""
 PROMISED_SECONDS: Final = 2.0
-"""A check has its verdict within this time, or within its deadline if that is longer."""
+"""Time within which every check has its verdict, unless its deadline is longer."""
 RESERVE_SECONDS: Final = 0.12
-"""A check gives up on the node this long before the promised time, and on the cluster twice as long before it."""
+"""Safety margin: a check gives up on the node this long before the promised time, and on the cluster twice as early."""
 POLL_INTERVAL: Final = 0.05
-"""While checks are under way, the watch looks for overdue ones at this interval, in seconds."""
+"""Interval in seconds at which the watch polls for overdue checks, while any are in progress."""
 LEAST_SECONDS: Final = 0.001
-"""A call whose time is already over gets this deadline, so that the node itself reports the timeout."""
+"""Deadline given to a call whose time has already run out, so that the node itself reports the timeout."""
 
 
 def seconds_until(end: float) -> float:
-    """Return the seconds that are left until `end`, as the deadline for a call."""
+    """Return the seconds left until `end`, for use as the deadline of a call."""
     return max(LEAST_SECONDS, end - time.monotonic())
 
 
 def node_seconds(deadline: float) -> float:
-    """Return for how long a check with a valid deadline waits for this node."""
+    """Return how long a check waits for this node, given its valid `deadline`."""
     if deadline >= PROMISED_SECONDS:
         return deadline - RESERVE_SECONDS
     return min(deadline + GRACE_SECONDS, PROMISED_SECONDS - RESERVE_SECONDS)
 
 
 def cluster_seconds(deadline: float) -> float:
-    """Return for how long a check waits for the cluster."""
+    """Return how long a check with this `deadline` waits for the cluster."""
     return min(deadline, max(deadline, PROMISED_SECONDS) - 2 * RESERVE_SECONDS)
 
 
 class OverdueWatch(Background):
-    """Answers the checks that the node leaves waiting. Any thread may call it."""
+    """The watchdog thread that answers checks that the node leaves waiting. May be used from any thread."""
 
     def __init__(self, overdue: Callable[[Mail], Verdict]) -> None:
-        """`overdue` returns the verdict for such a check, and must not wait."""
+        """`overdue` returns the verdict for an overdue check, and must not block."""
         super().__init__("overdue")
         self._overdue = overdue
         self._ends: dict[Callable[[], None], float] = {}
         self._bell = Doorbell(self.wake)
+        # Whether a check arrived since the last step. If so, keep polling: that is cheaper than a wakeup per check.
         self._was_used = False
-        """True if a check came since the last step. The thread then polls on, which costs less than a wake-up each."""
 
     def mails(self, mails: Sequence[Mail], on_answers: OnAnswers) -> WatchedMails:
         """Return the receiver for the node's answers to these mails, which passes them on to `on_answers`."""
         return WatchedMails(self, mails, on_answers, self._overdue)
 
     def add(self, give_up: Callable[[], None], end: float) -> None:
-        """Call `give_up` soon after `end`, a moment of `time.monotonic`, unless it is removed before."""
+        """Call `give_up` soon after the `time.monotonic` value `end`, unless it is removed first."""
         self._ends[give_up] = end
         self._was_used = True
         self._bell.ring()
 
     def remove(self, give_up: Callable[[], None]) -> None:
-        """Undo `add`, if that is still needed."""
+        """Cancel a callback registered with `add`, if it is still pending."""
         self._ends.pop(give_up, None)
 
     def _step(self) -> float:
@@ -74,7 +74,7 @@ class OverdueWatch(Background):
             if end <= now:
                 self.remove(give_up)
                 give_up()
-        # The bell is answered first, so that a new check is either seen here or wakes the thread.
+        # Answer the bell first, so that a new check is either seen here or wakes the thread.
         self._bell.answer()
         if not (self._ends or self._was_used):
             return UNTIL_WOKEN
@@ -84,7 +84,7 @@ class OverdueWatch(Background):
 
 
 class WatchedMails:
-    """Passes on exactly one answer for each mail: the node's, or else that of `overdue`. Any thread may call it."""
+    """A relay of exactly one answer per mail: the node's, or else that of `overdue`. Callable from any thread."""
 
     def __init__(
         self, watch: OverdueWatch, mails: Sequence[Mail], on_answers: OnAnswers, overdue: Callable[[Mail], Answer]
@@ -97,7 +97,7 @@ class WatchedMails:
         self._lock = threading.Lock()
 
     def watch_until(self, end: float) -> None:
-        """Give up at `end`, a moment of `time.monotonic`. Call this once the mails are submitted."""
+        """Arrange to give up at the `time.monotonic` value `end`. Call this once the mails are submitted."""
         with self._lock:
             if self._unanswered:
                 self._watch.add(self.give_up, end)

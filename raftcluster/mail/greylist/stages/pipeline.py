@@ -1,7 +1,7 @@
-"""Joins the stages of a check.
+"""The pipeline that connects the stages of a check.
 
-A caller takes two steps. `prepare` screens and packs the mails. It records and counts nothing, so the caller can still
-give up. `start` sets the mails on their way, and does not wait for them.
+A caller uses it in two steps. `prepare` screens and packs the mails. It records and counts nothing, so the caller can
+still abort. `start` submits the mails, and does not wait for their answers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 
 class Pipeline:
-    """Takes mails through stages 1 to 4, and hands their answers to a callback of stage 5. Any thread may call it."""
+    """Stages 1 to 4 of a check, which hand their answers to a callback of stage 5. May be used from any thread."""
 
     def __init__(
         self,
@@ -34,13 +34,13 @@ class Pipeline:
         dns: DnsChecks | None,
         on_facts: Callable[[DnsFacts], None] = lambda facts: None,
     ) -> None:
-        """`on_facts` receives each answer of DNS that a check uses."""
+        """`on_facts` is called with each DNS answer that a check uses."""
         self._screen = screen
         self._packer = packer
         self._decider = decider
         self._review = Review(dns, self._go_round, self.count_exempt, on_facts)
         self._exempt: Counter[str] = Counter()
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
 
     def prepare(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
         """Screen and pack the mails under these settings. Return the batch, and the mails that are not in it.
@@ -53,9 +53,9 @@ class Pipeline:
         return batch, sorted_out
 
     def start(self, batch: MailBatch, sorted_out: SortedOut, on_answers: OnAnswers, end: float) -> None:
-        """Find the answer to each of the prepared mails by `end`, which is a moment of `time.monotonic()`.
+        """Start finding the answer to each prepared mail, to be delivered by the `time.monotonic()` value `end`.
 
-        `on_answers` gets each place once. It runs on any thread, possibly before this returns, and must not block.
+        `on_answers` receives each place once. It runs on any thread, possibly before this returns, and must not block.
         """
         if batch.mails:
             batch.on_answers = on_answers
@@ -74,18 +74,18 @@ class Pipeline:
             on_answers(list(answers), list(answers.values()))
 
     def count_exempt(self, verdicts: Sequence[Verdict]) -> None:
-        """Count mails that have passed without a command."""
+        """Count mails that passed without a command."""
         with self._lock:
             for verdict in verdicts:
                 self._exempt[verdict.reason] += 1
 
     def exempt_counts(self) -> dict[str, int]:
-        """Return how many mails were exempt since the start, by reason."""
+        """Return the number of exempt mails since startup, by reason."""
         with self._lock:
             return dict(self._exempt)
 
     def _go_round(self, batch: MailBatch) -> None:
-        """Take a batch from stage 4 back to stage 2."""
+        """Re-run a batch that stage 4 has sent back, starting from stage 2."""
         self._packer.pack(batch)
         self._decider.decide(batch, self._review.review)
 

@@ -1,12 +1,12 @@
-"""Stage 1 sorts out the mail that needs no record. Each mail is one of five kinds:
+"""Stage 1: filters out the mail that needs no record. Each mail falls into one of five kinds:
 
 * It is *invalid*, and is answered with `Rejected`.
-* It is *exempt*, and passes with a reason. `Rules.rule` has the order of the reasons.
-* It is exempt unless DNS objects. That is a `ConditionalExemption`, which stage 4 settles.
-* It is `Unscreened`, because the node has yet to index its lists. It gets a degraded verdict.
-* It is *to be decided*, and joins the batch, with what this node already knows about it.
+* It is *exempt*, and passes with a reason. `Rules.rule` defines the order of the reasons.
+* It is exempt unless DNS objects. That is a `ConditionalExemption`, which stage 4 resolves.
+* It is `Unscreened`, because the node has not indexed its lists yet. It gets a degraded verdict.
+* It is *to be decided*, and joins the batch, along with what this node already knows about it.
 
-No rule concerns most mail. The `Sieve` finds the rest, so that only those mails are looked at one by one.
+Most mail matches no rule. The `Sieve` finds the rest, so that only those mails are examined one by one.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
 
 _NO_ADDRESS: Final = b"\0"
-"""No entry of the lists matches this sender, so it shows what the lists say about the rest of a mail."""
+"""A sender that no list entry matches, used to see what the lists say about the rest of a mail."""
 _ADDRESS_TYPES: Final = (str, bytes, bytearray)
 
 
 class ConditionalExemption(NamedTuple):
-    """An exemption that stands unless the answer to a question to DNS speaks against it."""
+    """An exemption that holds unless the answer to a DNS query contradicts it."""
 
     mail: Mail
     verdict: Verdict
@@ -57,28 +57,28 @@ class ConditionalExemption(NamedTuple):
 
 
 class Unscreened(NamedTuple):
-    """A mail that cannot be compared with the lists yet."""
+    """A mail that cannot be matched against the lists yet."""
 
     mail: Mail
 
 
 SortedOut = dict[int, Rejected | Verdict | ConditionalExemption | Unscreened]
-"""The mails that are not to be decided, by their ascending places."""
+"""The mails that need no decision, keyed by their places in ascending order."""
 
 
 class Screen:
-    """Screens lists of mails by the settings, the lists and the members' addresses. Any thread may call it."""
+    """Stage 1, which screens mails by the settings, the lists and the members' addresses. Callable from any thread."""
 
     def __init__(self, lists: ListIndexer, dns: DnsChecks | None) -> None:
         self._lists = lists
         self._dns = dns
         self.members: frozenset[str] = frozenset()
-        """These are the addresses of the other members."""
+        """The addresses of the other members."""
+        # The most recently used rules, and their sieve.
         self._latest = self._make_rules(SettingsRevision(0, {}), ListIndex((), 0))
-        """These are the rules that were used last, and their sieve."""
 
     def screen(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
-        """Return the batch of the mails that are to be decided, and what has become of the others."""
+        """Return the batch of the mails to be decided, and the rulings for the other mails."""
         index = self._lists.index()
         if index is NOT_READY:
             return MailBatch(current, [], [], []), dict(enumerate(map(_without_lists, mails)))
@@ -98,7 +98,7 @@ class Screen:
             if not isinstance(ruling, str):
                 sorted_out[place] = ruling
             elif ruling == LISTED:
-                listed.append(place - len(sorted_out))  # This is its index in the batch.
+                listed.append(place - len(sorted_out))  # The mail's index in the batch.
         if sorted_out:
             places = [place for place in places if place not in sorted_out]
             mails = pick(mails, places)
@@ -126,10 +126,10 @@ class Rules:
         self._dns = dns
 
     def rule(self, mail: Mail) -> Verdict | ConditionalExemption | str:
-        """Return the exemption of a mail, or `SILENT` or `LISTED` if it is to be decided. Raises `Rejected`.
+        """Return a mail's exemption, or `SILENT` or `LISTED` if the mail must be decided. Raises `Rejected`.
 
-        With `SILENT` no rule applies. With `LISTED` an entry of the lists enforces the wait, even if the records know
-        the mail's client or sender.
+        `SILENT` means that no rule applies. `LISTED` means that a list entry enforces the delay, even if the records
+        know the mail's client or sender.
         """
         recipient = valid_recipient(mail)
         if mail.authenticated:
@@ -160,7 +160,7 @@ class Rules:
         return self.index.rule((mail.client, mail.client_name, sender, recipient), opted_in_only).rule
 
     def _built_in_reason(self, mail: Mail, recipient: bytes) -> str:
-        """Return why a mail is exempt out of the box, or an empty string."""
+        """Return the reason for a mail's built-in exemption, or an empty string if it has none."""
         if mail.client in self.members:
             return MEMBER
         if self._settings.exempt_roles and is_role(recipient):
@@ -170,18 +170,18 @@ class Rules:
         return ""
 
     def _rests_on_sender(self, mail: Mail, sender: bytes, recipient: bytes) -> bool:
-        """Return True if an allowed mail is exempt only for its sender's address, which any client can claim."""
+        """Return True if an allowed mail is exempt only because of its sender address, which any client can forge."""
         if not self.index.has_senders or mail.spf_pass or self._built_in_reason(mail, recipient):
             return False
         if self.index.desk_entries.has_client(sender, mail.client):
             return False
         return self._rule_of_lists(mail, _NO_ADDRESS, recipient) != ALLOWED
 
-    # The sieve asks the following questions about the parts of a mail, and remembers most answers. `rule` must return
-    # `SILENT` for each mail about whose parts all answers are False. A True that was not needed only costs time.
+    # The sieve calls the predicates below on the parts of a mail, and caches most results. Invariant: if all of them
+    # return False for a mail, `rule` returns `SILENT`. A false positive only costs time.
 
     def concerns_client(self, client: str) -> bool:
-        """Return True if a client may be invalid, or the lists have an entry about it."""
+        """Return True if a client may be invalid, or the lists have an entry for it."""
         try:
             packed_address(client)
         except (OSError, ValueError):
@@ -189,7 +189,7 @@ class Rules:
         return self.index.has_client(client)
 
     def concerns_names(self, ending: str) -> bool:
-        """Return True if a rule may concern a client whose name has this ending, which begins at its first dot.
+        """Return True if a rule may apply to a client whose name has this ending, which starts at its first dot.
 
         The ending of a name without a dot is the whole name.
         """
@@ -198,11 +198,11 @@ class Rules:
         return self.index.may_have_name(ending)
 
     def concerns_senders(self, domain: bytes) -> bool:
-        """Return True if the lists may have an entry about a sender whose address ends in @ and this domain."""
+        """Return True if the lists may have an entry for a sender address in this domain."""
         return self.index.may_have_sender(domain)
 
     def concerns_recipient(self, recipient: str | bytes) -> bool:
-        """Return True if a recipient is invalid, or a rule concerns it."""
+        """Return True if a recipient is invalid, or a rule applies to it."""
         if not recipient:
             return True
         normal = recipient_forms(recipient).normal
@@ -213,13 +213,13 @@ class Rules:
 
 @kernel
 class Sieve:
-    """Finds the mails that `Rules.rule` has to look at. Any thread may call it.
+    """A prefilter that finds the mails that `Rules.rule` must examine. May be used from any thread.
 
-    Without the compiled extension these are all mails.
+    Without the C extension, it selects all mails.
     """
 
     def __init__(self, rules: Rules, mail_class: type, block_shift: int, kept: int) -> None:
-        """The sieve remembers the answers of `rules` about `kept` parts of each kind."""
+        """The sieve caches the answers of `rules` for up to `kept` parts of each kind."""
 
     def concerned(self, mails: Sequence[Mail]) -> Sequence[int]:
         """Return the ascending places of all mails that may be invalid, exempt or listed."""
@@ -228,12 +228,12 @@ class Sieve:
 
 @cache
 def exempt(reason: str) -> Verdict:
-    """Return the verdict of the mail that is exempt for this reason."""
+    """Return the verdict for a mail that is exempt for this reason."""
     return Verdict(action=PASS, reason=reason)
 
 
 def _without_lists(mail: Mail) -> Rejected | Verdict | Unscreened:
-    """Apply the rules that go before the lists."""
+    """Apply only the rules that take precedence over the lists."""
     try:
         valid_recipient(mail)
     except Rejected as error:
@@ -246,9 +246,9 @@ def _unless_dns_objects(mail: Mail, reason: str, question: DnsQuestion | None) -
 
 
 def valid_recipient(mail: Mail) -> bytes:
-    """Return the recipient of a mail in normal form. Raises `Rejected` if the mail can have no verdict."""
+    """Return a mail's normalized recipient. Raises `Rejected` if the mail is invalid."""
     if not _has_usable_types(mail):
-        check_types(mail)  # It raises, and names the field.
+        check_types(mail)  # Raises an error that names the field.
     given = mail.recipient
     recipient = recipient_forms(given if isinstance(given, str) else bytes(given)).normal
     _check_client(mail.client)
@@ -258,7 +258,8 @@ def valid_recipient(mail: Mail) -> bytes:
 def _has_usable_types(mail: object) -> bool:
     """Return True if the later stages can work with the fields of a mail.
 
-    This is more lenient than `check_types`, because nodes have always taken a bytearray, or any empty value for a name.
+    This is more lenient than `check_types`, because nodes have always accepted a bytearray, or any empty value as a
+    name.
     """
     if not isinstance(mail, Mail) or mail.pool:
         return False
@@ -274,7 +275,7 @@ def _has_usable_types(mail: object) -> bool:
 
 
 def _check_client(client: str) -> None:
-    """Raise `Rejected` unless the client is an IP address. The first test knows most forms, and costs far less."""
+    """Raise `Rejected` unless the client is an IP address. The first test accepts most forms, and is far cheaper."""
     try:
         packed_address(client)
     except (OSError, ValueError):

@@ -1,8 +1,8 @@
-"""Stage 2 packs each mail of a batch into a command for the state machine, and gives it its request id.
+"""Stage 2: packs each mail of a batch into a command for the state machine, and assigns its request id.
 
-`CheckRequest` defines these bytes. `CheckPacker` in the compiled extension makes the same ones at a fraction of the
-cost, for the mails that it understands. It reads IPv4 addresses and most senders itself, and asks `Parts` once about
-each other client, name and recipient.
+`CheckRequest` defines the encoding. `CheckPacker` in the C extension produces the same bytes at a fraction of the cost,
+for the mails that it understands. It parses IPv4 addresses and most senders itself, and asks `Parts` once about each
+other client, name and recipient.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from raftcluster.native import kernel
 
 
 class Packer:
-    """Packs the batches of one node. Any thread may call it."""
+    """Stage 2, which packs the batches of one node. May be used from any thread."""
 
     def __init__(self, node_id: str, allowed_clients: AllowedClients, inherited: InheritedRecords) -> None:
         self._node_id = node_id
         self._node = node_label(node_id)
         self._allowed_clients = allowed_clients
         self._inherited = inherited
+        # The most recently used settings, and the C extension's packer for them.
         self._latest: tuple[SettingsRevision, CheckPacker] | None = None
-        """These are the settings that were used last, and the extension's packer for them."""
 
     def pack(self, batch: MailBatch) -> None:
-        """Fill in the commands, the request ids and the inherited keys of a batch. This never waits."""
+        """Fill in the commands, the request ids and the inherited keys of a batch. Never blocks."""
         current = batch.current
         latest = self._latest
         if latest is None or latest[0] is not current:
@@ -59,16 +59,16 @@ class Packer:
             batch.inherited_keys = self._inherited.keys(current.settings, batch.mails, batch.findings)
 
     def request(self, current: SettingsRevision, mail: Mail, findings: Findings = NO_FINDINGS) -> CheckRequest:
-        """Return the check of a valid mail with all its parts, for those who read the records by themselves."""
+        """Return the full `CheckRequest` of a valid mail, for callers that read the records themselves."""
         return CheckRequest(self._node_id, self._node, current, mail, self._allowed_clients.allow, findings)
 
     def request_at(self, batch: MailBatch, at: int) -> CheckRequest:
-        """Return the `request` for a mail of a batch."""
+        """Return the `CheckRequest` of the mail at index `at` of a batch."""
         return self.request(batch.current, batch.mails[at], batch.findings[at])
 
 
 class Format(NamedTuple):
-    """The constants of a command, for the extension."""
+    """The constants of the command format, for the C extension."""
 
     mail: type = Mail
     flags: tuple[int, ...] = (check.NULL_SENDER, check.HASHED, check.CLIENT, check.ALIASED, check.ACCESS_LINE)
@@ -80,16 +80,16 @@ class Format(NamedTuple):
 
 
 class Parts:
-    """Works out for the extension the parts of valid mails, under one revision of the settings."""
+    """Callbacks that compute the parts of valid mails for the C extension, under one revision of the settings."""
 
     def __init__(self, current: SettingsRevision) -> None:
         self.current = current
         settings = current.settings
         self.widths = ((settings.network4, settings.network6), *current.former_widths)
-        """These are the present widths of networks, followed by the former ones."""
+        """The current (IPv4, IPv6) network prefix lengths, followed by the former ones."""
 
     def networks(self, client: str) -> bytes:
-        """Return the different networks of a client under the `widths`, with spaces between them."""
+        """Return the distinct networks of a client under the `widths`, separated by spaces."""
         networks: list[bytes] = []
         for four, six in self.widths:
             network = _ipv6_network(client, six) or network_of(client, four, six)
@@ -98,7 +98,7 @@ class Parts:
         return b" ".join(networks)
 
     def name(self, name: str | None, client: str) -> tuple[bytes, bool, bool]:
-        """Return a name's pool, whether it must wait longer, and whether both are independent of the address."""
+        """Return a name's pool, whether it gets the longer delay, and whether both are independent of the address."""
         if not name:
             return b"", False, True
         pool = pool_of(name, client)
@@ -117,13 +117,13 @@ class Parts:
 
 @kernel
 class CheckPacker:
-    """Packs valid mails under one revision of the settings. Any thread may call it.
+    """The fast packer of valid mails, under one revision of the settings. May be used from any thread.
 
-    Without the compiled extension, this class leaves them all to `CheckRequest`.
+    Without the C extension, this class leaves all mails to `CheckRequest`.
     """
 
     def __init__(self, node_id: str, node: bytes, parts: Parts, constants: Format) -> None:
-        """`node` is the label of `node_id` in records."""
+        """`node` is the label that represents `node_id` in records."""
 
     def pack(
         self, mails: Sequence[Mail], findings: Sequence[Findings], allow: Callable[[bytes], bool] | None
@@ -136,9 +136,10 @@ class CheckPacker:
 
 
 def _ipv6_network(client: str, prefix: int) -> bytes:
-    """Return the same as `network_of` for a usual IPv6 address, at a tenth of the cost.
+    """Return the same as `network_of` for a typical IPv6 address, at a tenth of the cost.
 
-    This works if the network's last zeros are those that `::` stands for. For any other client the result is empty.
+    This works if the network's trailing zeros are the ones that `::` abbreviates. For any other client the result is
+    empty.
     """
     try:
         number = int.from_bytes(packed_address(client)) >> 64

@@ -1,20 +1,22 @@
-"""Stage 3 gets an outcome for each mail of a batch. It tries these in order:
+"""Stage 3: obtains an outcome for each mail of a batch. It tries the following in order:
 
 1. A record that was inherited from a previous greylister lets the mail pass.
 2. With `replicate` off, this node's own table decides.
-3. Otherwise the cluster decides, in `GreylistMachine.apply`. If this node has a record of the triplet that is not
-   merged yet, that is merged first.
-4. If the cluster does not answer in time, the setting `on_unavailable` applies. With `local`, the own table decides.
+3. Otherwise the cluster decides, in `GreylistMachine.apply`. If this node has an unmerged record of the triplet, that
+   record is merged first.
+4. If the cluster does not answer in time, the setting `on_unavailable` applies. With `local`, the node's own table
+   decides.
 
-Once an outage has lasted for a third of a check's deadline, that setting applies without a wait if too few voters are
-linked to elect a leader, or if a check has waited for the election in vain. Checks wait for the cluster again as soon
-as a majority is linked or heard again.
+Once an outage has lasted for a third of a check's deadline, `on_unavailable` applies immediately if too few voters are
+linked to elect a leader, or if a check has already timed out waiting for the election. Checks wait for the cluster
+again as soon as a majority is linked or heard again.
 
-A check is decided under one revision of the settings. The state machine decides at the check's place in the log, and
-this node decides between two entries that it applies. For a check that was made under older settings, the outcome of
-either is `Outdated`, and stage 4 sends it round again. If `replicate` was switched, it then goes to the own table in
-place of the cluster, or the reverse. So all that the cluster decides precedes such a switch in the log, and all that a
-node decides alone follows it. Only a check whose time for the cluster is over is packed again here, and stays here.
+A check is decided under one revision of the settings. The state machine decides at the check's position in the log, and
+this node decides between two entries that it applies. For a check that was packed under older settings, either one
+returns `Outdated`, and stage 4 re-runs the check. If `replicate` was toggled, it then goes to the node's own table
+instead of the cluster, or the reverse. Everything that the cluster decides thus precedes such a switch in the log, and
+everything that a node decides alone follows it. Only a check that has run out of time for the cluster is repacked here,
+and stays in this stage.
 """
 
 from __future__ import annotations
@@ -44,15 +46,15 @@ from raftcluster.mail.greylist.stages.verdicts import Verdicts
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 LOCAL_DECISION_SECONDS: Final = 0.400
-"""Reserve up to this much of a check's deadline for deciding locally, which may flush a slow disk several times."""
+"""Maximum time reserved out of a check's deadline for a local decision, which may flush a slow disk several times."""
 LOCAL_SHARE: Final = 0.2
-"""Reserve at most this share of a check's deadline for deciding locally."""
+"""Maximum fraction of a check's deadline that is reserved for a local decision."""
 OUTAGE_SHARE: Final = 1 / 3
-"""A check always waits for the cluster until the outage has lasted for this share of the check's deadline."""
+"""Fraction of a check's deadline that an outage must have lasted before the check may skip waiting for the cluster."""
 
 
 class Decider:
-    """Decides about batches by the cluster's records, or by this node's own. Any thread may call it."""
+    """Stage 3, which decides batches by the cluster's records or by this node's own. May be used from any thread."""
 
     def __init__(
         self,
@@ -71,12 +73,12 @@ class Decider:
         self._local = local
         self._allowed_clients = allowed_clients
         self._outage = outage
+        # The last outage during which a check timed out waiting for the cluster.
         self._outage_waited_out: Outage | None = None
-        """The outage during which a check has last waited in vain."""
         self.verdicts = Verdicts(host.name)
 
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
-        """Decide about a packed batch without waiting. `on_decided` gets each mail once, on any thread."""
+        """Decide a packed batch without blocking. `on_decided` receives each mail once, on any thread."""
         if any(batch.inherited_keys):
             make_request = partial(self._packer.request_at, batch)
             on_adopted = partial(self._on_adopted, batch, on_decided)
@@ -101,7 +103,7 @@ class Decider:
         else:
             self._propose(batch, on_decided)
 
-    # --- by the cluster
+    # Decisions by the cluster.
 
     def _merge_and_propose(self, local: LocalDecisions, batch: MailBatch, on_decided: OnDecided) -> None:
         """Propose each check once this node's own record of its triplet, if it has one, is merged."""
@@ -133,8 +135,8 @@ class Decider:
     def _seconds_to_wait(self, current: SettingsRevision, deadline: float) -> float:
         """Return how many seconds of its `deadline` a check waits for the cluster.
 
-        A check is submitted even if waiting is of no use. Its answer then comes from the tick thread like any other, so
-        that a callback which submits the next check does not recurse.
+        A check is submitted even if waiting is pointless. Its answer then comes from the tick thread like any other, so
+        that a callback that submits the next check does not recurse.
         """
         outage = self._outage()
         if (
@@ -148,7 +150,7 @@ class Decider:
         return deadline
 
     def _on_results(self, batch: MailBatch, on_decided: OnDecided, results: list[Value], errors: Errors) -> None:
-        """Go on with the cluster's results. This runs on the tick thread, where a read does not wait."""
+        """Process the cluster's results. Runs on the tick thread, where a read does not block."""
         verdicts = self.verdicts.of_results(batch, results)
         if any(verdicts):
             self._settings.confirm(batch.current)
@@ -167,16 +169,16 @@ class Decider:
         _, revision, changes = result
         return Outdated(self._settings.adopt(revision, changes), is_id_used=True)
 
-    # --- without the cluster
+    # Fallback when the cluster does not decide.
 
     def _without_cluster(self, batch: MailBatch, on_decided: OnDecided, errors: Sequence[RaftclusterError]) -> None:
-        """Decide as `on_unavailable` says. `errors` has what kept the cluster from deciding about each mail.
+        """Decide according to `on_unavailable`. `errors` holds, for each mail, why the cluster did not decide it.
 
         This may wait for the tick thread.
         """
         outage = self._outage()
         if outage is not None and time.monotonic() - outage.since >= limits.OUTAGE_SECONDS:
-            self._outage_waited_out = outage  # A majority that has only just returned gets the time for its election.
+            self._outage_waited_out = outage  # A majority that has only just returned gets time for its election.
         current = self._settings.refresh()
         settings = current.settings
         if settings.replicate and settings.on_unavailable != "local":
@@ -192,13 +194,13 @@ class Decider:
         self._decide_locally(batch, on_decided, errors, has_cluster_failed=True)
 
     def overdue(self, mail: Mail) -> Verdict:
-        """Return at once the verdict for a check that has waited in vain, because the tick thread or the disk hangs."""
+        """Immediately return the verdict for a check that timed out because the tick thread or the disk hangs."""
         request = self._packer.request(self._settings.known or SettingsRevision(0, {}), mail)
         settings = request.current.settings
         error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
         return self.verdicts.undecided(settings, settings.without_cluster(), mail, request.command, error)
 
-    # --- by this node's own table
+    # Decisions by this node's own table.
 
     def _decide_locally(
         self,
@@ -208,7 +210,7 @@ class Decider:
         *,
         has_cluster_failed: bool = False,
     ) -> None:
-        """Decide by this node's own table. If that is full, `errors` give the verdicts their reasons."""
+        """Decide by this node's own table. If that table is full, `errors` supply the reasons for the verdicts."""
         lists = []
         for start in range(0, len(batch.mails), GROUP):
             ats = range(start, min(start + GROUP, len(batch.mails)))
@@ -231,7 +233,7 @@ class Decider:
     ) -> None:
         if isinstance(local_outcomes, SettingsRevision):
             current = self._settings.adopt(local_outcomes.revision, local_outcomes.changes)
-            if has_cluster_failed:  # No time is left to go round and ask the cluster again.
+            if has_cluster_failed:  # No time is left to re-run the checks through the cluster.
                 self._without_cluster(batch, on_decided, errors)
             else:
                 on_decided(batch, [Outdated(current, is_id_used=False)] * len(batch.mails))

@@ -1,10 +1,10 @@
-"""Stage 4 passes on the outcomes that are final, and sends the other mails round again. They hold up no other mail.
+"""Stage 4: passes on the outcomes that are final, and re-runs the other mails without delaying the rest of the batch.
 
-A mail goes round again if it was packed under outdated settings, or if DNS tells something new about it. DNS is asked
-only where it can change the answer:
+A mail is re-run if it was packed under outdated settings, or if DNS reveals something new about it. DNS is queried only
+where it can change the answer:
 
 ===================================  ==========  ====================================================================
-the mail                             look-up     changes
+the mail                             lookup      changes
 ===================================  ==========  ====================================================================
 is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, so the mail is not exempt
 comes from an unsuspicious name      DNSBL       the client is on a block list: the mail is not exempt
@@ -13,13 +13,14 @@ has just been deferred               SPF, DNSBL  pass, on no block list: it is e
                                                  pool, or as a correspondent's
 ===================================  ==========  ====================================================================
 
-The first two are the conditional exemptions of stage 1, and have had no command yet. The other two are checked a second
-time, and DNS is not asked about the verdict of that *repetition*. Without an answer from DNS, nothing changes.
+The first two are the conditional exemptions of stage 1, for which no command has been submitted yet. The other two are
+checked a second time, and DNS is not queried about the verdict of that *repetition*. If DNS does not answer, nothing
+changes.
 
-If the node has the SPF record of the sender's domain in memory, stage 1 has found the pool already, and a deferral is
-final. Otherwise it has set `is_spf_open` in the mail's findings.
+If the node has the SPF record of the sender's domain cached, stage 1 has already found the pool, and a deferral is
+final. Otherwise stage 1 has set `is_spf_open` in the mail's findings.
 
-A mail that goes round again is not screened again, so newer settings do not exempt it.
+A mail that is re-run is not screened again, so newer settings do not exempt it.
 """
 
 from __future__ import annotations
@@ -48,11 +49,11 @@ from raftcluster.mail.greylist.stages.verdicts import CORRESPONDENT
 from raftcluster.mail.greylist.verdict import Verdict
 
 DNS_SHARE: Final = 0.5
-"""DNS may take this share of the time that a check has left. The cluster needs the rest."""
+"""Fraction of a check's remaining time that DNS may use. The cluster needs the rest."""
 _END_STEP_SECONDS: Final = 0.05
-"""Mails that go round together share the earliest of their deadlines, so those may differ by at most this much."""
+"""Maximum difference between the deadlines of mails that are re-run together, since they share the earliest one."""
 _DEFERRALS: Final = ("new", "early")
-"""With these reasons a triplet waits by its record, and not because the cluster has failed."""
+"""Verdict reasons that mean a triplet is deferred because of its record, and not because the cluster failed."""
 
 OnAnswer = Callable[[Answer], None]
 
@@ -63,13 +64,13 @@ class _Waiting(NamedTuple):
     current: SettingsRevision
     mail: Mail
     findings: Findings
-    """These are the findings for its next round, with the request id of that round."""
+    """The findings for the mail's next run, including that run's request id."""
     on_answer: OnAnswer
     end: float
 
 
 class Review:
-    """Reviews the outcomes of stage 3. Any thread may call it."""
+    """Stage 4, which reviews the outcomes of stage 3. May be used from any thread."""
 
     def __init__(
         self,
@@ -78,12 +79,12 @@ class Review:
         count_exempt: Callable[[Sequence[Verdict]], None],
         on_facts: OnFacts,
     ) -> None:
-        """`go_round` packs a batch and decides about it. `on_facts` receives each answer of DNS that a check uses."""
+        """`go_round` re-runs a batch through stages 2 and 3. `on_facts` receives each DNS answer that a check uses."""
         self._go_round = go_round
         self._by_dns = None if dns is None else _DnsReview(dns, go_round, count_exempt, on_facts)
 
     def review(self, batch: MailBatch, outcomes: Sequence[Outcome]) -> None:
-        """Hand the final outcomes to the batch's `on_answers`, and follow up the others."""
+        """Hand the final outcomes to the batch's `on_answers`, and follow up on the others."""
         by_dns = self._by_dns
         for_dns = [] if by_dns is None else _open_to_dns(batch, outcomes)
         if not for_dns and Outdated not in map(type, outcomes):
@@ -109,13 +110,13 @@ class Review:
     def settle(
         self, exemption: ConditionalExemption, current: SettingsRevision, on_answer: OnAnswer, end: float
     ) -> None:
-        """Ask DNS about an exemption of stage 1. If it objects, the mail is decided like any other."""
+        """Query DNS about a conditional exemption of stage 1. If DNS objects, the mail is decided like any other."""
         assert self._by_dns is not None, "without DNS, no exemption is conditional"
         self._by_dns.settle(_Waiting(current, exemption.mail, NO_FINDINGS, on_answer, end), exemption)
 
 
 def _renewed(batch: MailBatch, outdated: Outdated) -> MailBatch:
-    """Return the batch for the next round, under the newer settings."""
+    """Return the batch for the next run, under the newer settings."""
     request_ids = batch.request_ids
     if outdated.is_id_used:
         request_ids = [next_request_id(each, outdated.current) for each in request_ids]
@@ -123,7 +124,7 @@ def _renewed(batch: MailBatch, outdated: Outdated) -> MailBatch:
 
 
 def _open_to_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
-    """Return the indexes of the verdicts that an answer of DNS may change."""
+    """Return the indexes of the verdicts that a DNS answer may change."""
     return [
         at
         for at, (outcome, findings) in enumerate(zip(outcomes, batch.findings, strict=True))
@@ -134,7 +135,7 @@ def _open_to_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
 
 
 def _leave(batch: MailBatch, at: int) -> _Waiting:
-    """Take a mail out of its batch, ready for a repetition."""
+    """Take a mail out of its batch, and prepare it to be checked a second time."""
     place = batch.places[at]
     on_answers = batch.on_answers
     request_id = next_request_id(batch.request_ids[at], batch.current)
@@ -143,7 +144,7 @@ def _leave(batch: MailBatch, at: int) -> _Waiting:
 
 
 class _DnsReview:
-    """Asks DNS about one mail at a time, and makes a batch of those that go round again after the same answers."""
+    """The DNS part of stage 4. It queries per mail, and batches the mails that become ready to be re-run together."""
 
     def __init__(
         self,
@@ -156,9 +157,9 @@ class _DnsReview:
         self._go_round = go_round
         self._count_exempt = count_exempt
         self._on_facts = on_facts
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
+        # Mails that have their DNS answer, and are about to be re-run together.
         self._ready: list[_Waiting] = []
-        """These mails have their answer from DNS, and are about to go round together."""
 
     def settle(self, waiting: _Waiting, exemption: ConditionalExemption) -> None:
         def on_facts(facts: DnsFacts) -> None:
@@ -197,16 +198,16 @@ class _DnsReview:
         def on_repeated(answer: Answer) -> None:
             if not isinstance(answer, Verdict) or (answer.degraded and settings.on_unavailable != "local"):
                 answer = deferral
-            # The second answer counts only if it passes, or shortens the wait by more than the second that is lost
-            # to rounding. Otherwise it has only found the record of this very attempt, and would call that "early".
+            # The second answer counts only if it passes, or shortens the delay by more than the second that is lost to
+            # rounding. Otherwise it only found the record of this very attempt, and would report "early".
             left_by_now = deferral.seconds_left - (time.monotonic() - deferred_at)
             on_answer(deferral if answer.seconds_left > max(0.0, left_by_now - 1) else answer)
 
         if facts.spf.result != "pass":
             on_answer(deferral)
         elif not findings.must_wait and is_exempt(settings, mail, facts):
-            # The record must not go on waiting for a retry that never comes. So a repetition passes it, and the
-            # cluster counts that pass. Without aliases this is impossible, and the node counts the mail as exempt.
+            # The record must not keep waiting for a retry that never comes, so a second check passes it, and the
+            # cluster counts that pass. That requires aliases; without them, the node counts the mail as exempt.
             if current.has_aliases:
                 vouched = findings._replace(pool=facts.spf.domains[0], is_vouched=True)
                 self._repeat(waiting, vouched, lambda _: on_answer(exempt(SPF)))
@@ -220,7 +221,7 @@ class _DnsReview:
             on_answer(deferral)
 
     def _record_late_pool(self, waiting: _Waiting, deferral: Verdict, facts: DnsFacts) -> None:
-        """Record the pool of a first attempt for its retry, although DNS has answered too late for its verdict."""
+        """Record the pool of a first attempt for its retry, even though DNS answered too late for its verdict."""
         if deferral.reason == "new" and (pool := _pool_of(waiting, facts)):
             unhurried = waiting._replace(end=time.monotonic() + limits.CALL_SECONDS)
             self._repeat(unhurried, waiting.findings._replace(pool=pool), lambda _: None)
@@ -242,7 +243,7 @@ class _DnsReview:
         self._send_round(waiting._replace(findings=findings, on_answer=on_answer))
 
     def _send_round(self, waiting: _Waiting) -> None:
-        """Send a mail round again, in one batch with the others that become ready at the same time."""
+        """Re-run a mail, in one batch with the others that become ready at the same time."""
         with self._lock:
             self._ready.append(waiting)
             is_first = len(self._ready) == 1

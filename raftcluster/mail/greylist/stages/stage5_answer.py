@@ -1,8 +1,8 @@
-"""Stage 5 writes verdicts to the mail log, and hands the answers to the callbacks of `submit` and `submit_many`.
+"""Stage 5: writes verdicts to the mail log, and hands the answers to the callbacks of `submit` and `submit_many`.
 
-The code that gives the final answer logs the verdict, because that may be another one than the stages would have given:
-after the deadline, it is that of `on_unavailable`. So the callers that wait log their verdicts themselves. These are
-`Greylist.check`, `Greylist.check_many` and the policy server.
+Whichever code gives the final answer logs the verdict, because it may differ from the one that the stages would have
+given: after the deadline, `on_unavailable` determines it. The callers that wait therefore log their verdicts
+themselves. Those callers are `Greylist.check`, `Greylist.check_many` and the policy server.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from raftcluster.mail.greylist.verdict import Verdict
 log = logging.getLogger("raftcluster.greylist")
 
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
-"""Receives a verdict, or the `Rejected` of a request that can never be checked."""
+"""Callback that receives a verdict, or the `Rejected` error of an invalid request."""
 WriteLog = Callable[[Sequence[Mail], Sequence[Verdict], str], None]
-"""Writes the verdicts of mails to the mail log, with the source of their checks."""
+"""Callback that writes the verdicts of mails to the mail log, with the source of their checks."""
 CountUnanswered = Callable[[str, int], None]
-"""Counts requests that have received no verdict, given the reason and their number."""
+"""Callback that counts requests that received no verdict, given the reason and their number."""
 
 
 class Answering:
-    """Logs answers and calls the callers' callbacks. Any thread may call it.
+    """Stage 5, which logs answers and calls the callers' callbacks. May be used from any thread.
 
-    With an empty `source` its methods log nothing. A callback is the embedding product's code, so its failure must not
-    end the node's thread.
+    With an empty `source`, its methods log nothing. A callback is application code, so its exceptions must not stop the
+    node's thread.
     """
 
     def __init__(self, write_log: WriteLog, count_unanswered: CountUnanswered) -> None:
@@ -42,8 +42,8 @@ class Answering:
         self._logging = Job(Supervision.current().jobs, "verdicts are not logged", probe=lambda: write_log([], [], ""))
 
     def note_error(self, error: Exception, count: int = 1) -> None:
-        """Count checks whose caller gets an error in place of a verdict."""
-        if isinstance(error, Forked):  # The counts belong to the parent, which may have held their lock.
+        """Count checks whose caller gets an error instead of a verdict."""
+        if isinstance(error, Forked):  # The counters belong to the parent, which may have held their lock at the fork.
             return
         is_invalid = isinstance(error, Rejected) and not isinstance(error, Refusal)
         self._count_unanswered(Rejected.code if is_invalid else "error", count)
@@ -71,7 +71,7 @@ class Answering:
         places: Sequence[int],
         answers: Sequence[Answer],
     ) -> None:
-        """Answer the single checks at `places`, each of which has a callback of its own."""
+        """Answer the single checks at `places`, each of which has its own callback."""
         if source:
             self._log(pick(mails, places), answers, source)
         for callback, answer in zip(pick(callbacks, places), answers, strict=True):
@@ -81,11 +81,11 @@ class Answering:
                 else:
                     self.note_error(answer)
                     callback(None, answer)
-            except BaseException:  # One caller must not keep the others from their answers.
+            except BaseException:  # One caller must not keep the others from getting their answers.
                 log.exception("a caller's callback failed")
 
     def answer_at_once(self, callback: OnVerdict, mail: Mail, source: str, verdict: Verdict) -> None:
-        """Answer a single exempt mail on its caller's own thread, which may be interrupted or ended as usual."""
+        """Answer a single exempt mail on the caller's own thread, where an interrupt or exit propagates as usual."""
         if source:
             self._log((mail,), (verdict,), source)
         try:
@@ -94,14 +94,14 @@ class Answering:
             log.exception("a caller's callback failed")
 
     def _log(self, mails: Sequence[Mail], answers: Sequence[Answer], source: str) -> None:
-        """Log those answers that are verdicts."""
+        """Log the answers that are verdicts, and skip the errors."""
         if {*map(type, answers)} != {Verdict}:
             ats = [at for at, answer in enumerate(answers) if isinstance(answer, Verdict)]
             mails = pick(mails, ats)
             answers = pick(answers, ats)
         try:
             self._write_log(mails, cast("Sequence[Verdict]", answers), source)
-        except Exception as error:  # The callers get their verdicts all the same.
+        except Exception as error:  # The callers still get their verdicts.
             log.exception("verdicts could not be logged")
             self._logging.note_failure(error)
         else:

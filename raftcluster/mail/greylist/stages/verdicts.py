@@ -1,4 +1,4 @@
-"""Words the outcomes of stage 3 as verdicts, and counts those that the cluster has not decided."""
+"""Conversion of the outcomes of stage 3 into verdicts, with counts of those that the cluster did not decide."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.verdict import Verdict, undecided
 
 DEGRADED_KEPT: Final = 10_000
-"""The node counts the degraded verdicts of this many triplets, for `explain`."""
+"""Maximum number of triplets for which the node counts degraded verdicts, for `explain`."""
 INSTANCES_KEPT: Final = 10_000
-"""The node remembers for this many SMTP transactions which recipient has got the header."""
+"""Maximum number of SMTP transactions for which the node remembers which recipient got the header."""
 VERDICTS_KEPT: Final = 4_096
-"""This many verdicts of each kind are cached, because creating one costs as much as packing its check."""
+"""Size of the LRU cache for each kind of verdict. Creating a verdict costs as much as packing its check."""
 
 CORRESPONDENT: Final = "correspondent"
-"""This is the reason of a mail that passes because the recipient has written to its sender."""
+"""Verdict reason for a mail that passes because the recipient has written to its sender."""
 
 _KNOWN: Final = Verdict(action=PASS, reason="known")
 _WITHOUT_WAIT: Final = {
@@ -37,21 +37,21 @@ _WITHOUT_WAIT: Final = {
 
 
 class Verdicts:
-    """Makes the verdicts of the node with this name. Any thread may call it."""
+    """The factory of one node's verdicts. May be used from any thread."""
 
     def __init__(self, node_name: str) -> None:
         self._node_name = node_name
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
         self._degraded_by_triplet: OrderedDict[bytes, int] = OrderedDict()
+        # For each SMTP instance, the recipient that got the message's header.
         self._headers: OrderedDict[str, bytes] = OrderedDict()
-        """Maps each SMTP instance to the recipient that has got the message's header."""
         self.degraded: dict[Action, int] = {PASS: 0, DEFER: 0}
-        """Counts the degraded verdicts since the start."""
+        """Number of degraded verdicts since startup, by action."""
         self.unshared: dict[Action, int] = {PASS: 0, DEFER: 0}
-        """Counts the verdicts since the start that this node gave because `replicate` is off."""
+        """Number of verdicts since startup that this node gave because `replicate` is off, by action."""
 
     def of_results(self, batch: MailBatch, results: Sequence[Value]) -> list[Verdict | None]:
-        """Return the verdicts for the cluster's results, with None for each mail that it has not decided."""
+        """Return the verdicts for the cluster's results, with None for each mail that the cluster did not decide."""
         current = batch.current
         verdicts: list[Verdict | None] = []
         deferrals: tuple[dict[bytes, Verdict], ...] = ({}, {})  # First attempts in one entry have equal results.
@@ -69,7 +69,7 @@ class Verdicts:
         return verdicts
 
     def of_own_table(self, current: SettingsRevision, mail: Mail, command: bytes, outcome: CheckOutcome) -> Verdict:
-        """Return the verdict for a check that this node has decided. It is degraded unless `replicate` is off."""
+        """Return the verdict for a check that this node decided itself. It is degraded unless `replicate` is off."""
         verdict = self._of_outcome(current, mail, command, outcome)
         if current.replicate:
             return self._count_degraded(command, replace(verdict, degraded=True))
@@ -80,12 +80,12 @@ class Verdicts:
     def undecided(
         self, settings: Settings, action: Action, mail: Mail, command: bytes, error: RaftclusterError
     ) -> Verdict:
-        """Return the degraded verdict for a check that `error` has kept from being decided."""
+        """Return the degraded verdict for a check that could not be decided because of `error`."""
         verdict = undecided(action, error.code, settings.delay, settings.text, _recipient_of(mail))
         return self._count_degraded(command, verdict)
 
     def degraded_of(self, key: bytes) -> int:
-        """Return how many degraded verdicts this node has given about a triplet, as far as it remembers."""
+        """Return how many degraded verdicts this node has given for a triplet, as far as it remembers."""
         with self._lock:
             return self._degraded_by_triplet.get(key, 0)
 
@@ -115,9 +115,9 @@ class Verdicts:
         return verdict
 
     def _has_header(self, settings: Settings, mail: Mail) -> bool:
-        """Return True if a first pass gets the header X-Greylist.
+        """Return True if a first pass gets the X-Greylist header.
 
-        It gets none in training, or if another recipient of the same message has got it.
+        It gets none in training mode, or if another recipient of the same message already got it.
         """
         if settings.training or not settings.header:
             return False
@@ -132,7 +132,7 @@ class Verdicts:
 
 
 def _recipient_of(mail: Mail) -> bytes:
-    return bytes(normal_recipient(mail.recipient))  # A caller may give a bytearray, which has no hash.
+    return bytes(normal_recipient(mail.recipient))  # A caller may pass a bytearray, which is unhashable.
 
 
 @lru_cache(maxsize=VERDICTS_KEPT)
