@@ -1,6 +1,6 @@
-"""Syntax of host names and IP addresses.
+"""Validation and normalization of host names and IP addresses.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: no clock, no I/O.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ _NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)(\.(?!-)[a-z0-9_-]{1,63}(
 def is_host(text: str) -> bool:
     """Return whether `text` is an IP address or a host name.
 
-    Texts from DNS and from files must pass this check, because they become part of commands.
+    Strings from DNS and from files must pass this check, because they end up in command lines.
     """
     name = text.lower().removesuffix(".")
     return is_address(text) or (len(name) <= limits.NAME_BYTES and _NAME.fullmatch(name) is not None)
 
 
 def canonical(address: str) -> str:
-    """Return the shortest form of an IP address. An IPv4 address that is mapped into IPv6 becomes IPv4.
+    """Return the shortest form of an IP address. An IPv4-mapped IPv6 address is converted to IPv4.
 
     Raises:
-        ValueError: The text is no IP address.
+        ValueError: `address` is not an IP address.
     """
     parsed = ip_address(address)
     return str(getattr(parsed, "ipv4_mapped", None) or parsed)

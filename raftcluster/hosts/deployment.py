@@ -1,7 +1,7 @@
-"""Puts the program on other hosts and takes it away: `install`, `setup`, `upgrade` and `uninstall`.
+"""Deployment of raftcluster to other hosts: `install`, `setup`, `upgrade` and `uninstall`.
 
-Each call queries the hosts first and runs only the missing steps, so calling it again completes an interrupted call.
-Passwords and tokens stay in memory and pass through pipes.
+Each call queries the hosts first and runs only the missing steps, so an interrupted call can be completed by calling it
+again. Passwords and tokens stay in memory and are passed through pipes.
 """
 
 from __future__ import annotations
@@ -54,55 +54,56 @@ __all__ = ["Artefact", "Pushed", "Way", "artefact", "install", "installed_artefa
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """How `setup`, `install`, `upgrade` and `uninstall` log in to the hosts, and what they put where."""
+    """Options for `setup`, `install`, `upgrade` and `uninstall`: how to log in, and what to install where."""
 
     login: Login = field(default_factory=Login)
-    """The options of ssh."""
+    """SSH login options."""
     password: str = field(default="", repr=False)
     """The account's password, for ssh and for sudo. Leave it empty if neither asks for one."""
     accept: Callable[[str, Sequence[HostKey]], Sequence[HostKey]] = lambda host, keys: ()
-    """It is called with the name and the keys of a host that ssh does not know, and returns the keys to trust.
+    """Callback that receives the name and keys of a host unknown to ssh, and returns the keys to trust.
 
-    These are added to known_hosts. By default no key is trusted.
+    The returned keys are added to known_hosts. By default, no key is trusted.
     """
     realm: str | None = None
-    """The trust realm to assume for hosts that are enrolled in no Kerberos realm."""
+    """The trust realm to assume for hosts that are not enrolled in a Kerberos realm."""
     directory: str | os.PathLike[str] = DIRECTORY
     """The node's data directory, both on the hosts and on this host."""
     prefix: str = PREFIX
-    """The folder on each host in which the program is installed."""
+    """The directory on each host in which raftcluster is installed."""
     artefact: Path | None = None
-    """The folder of the wheelhouse to install.
+    """The directory of the wheelhouse to install.
 
-    With None, the wheelhouse of the running program is used. If it has none, one is built.
+    If None, the wheelhouse that the running raftcluster was installed from is used. If there is none, one is built.
     """
     options: str = ""
-    """The options of `raftcluster serve`. A host that already has options keeps its own.
+    """Command-line options for `raftcluster serve`. A host that already has options keeps its own.
 
-    A new voter also gets the quarantine of the other voters, if all run one and these options name none.
+    A new voter also inherits the other voters' quarantine options, if all of them run a quarantine and `options` does
+    not configure one.
     """
     say: Callable[[str, str], None] = lambda host, text: None
-    """It is called with the name of a host and a message that says what was done there. Any thread may call it."""
+    """Progress callback. Receives a host name and a message about that host, and may be called from any thread."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pushed:
-    """The result of `setup`, `install`, `upgrade` or `uninstall`. Look at `error` to learn whether all went well."""
+    """The result of `setup`, `install`, `upgrade` or `uninstall`. Check `error` to see whether the call succeeded."""
 
     artefact: Artefact | None
-    """The wheelhouse that was used. It is None after `uninstall`, and after a failed preflight check."""
+    """The wheelhouse that was used. None after `uninstall` or a failed preflight check."""
     works: tuple[Work, ...] = ()
     """The progress of each host: its `name`, the steps that are `done` and `left`, and its `error`, if any."""
     report: Report | None = None
-    """The preflight checks, if one of them has failed. In that case nothing was installed."""
+    """The preflight report, if a check failed. In that case nothing was installed."""
     left_out: tuple[tuple[str, str], ...] = ()
-    """The hosts that were skipped, each as a pair of its name and the reason."""
+    """The skipped hosts, as (name, reason) pairs."""
     members: tuple[dict[str, Any], ...] = ()
-    """The cluster's members at the end, as its status lists them. Only `setup` and `install` fill this in."""
+    """The cluster's members after the call, as listed in its status. Set only by `setup` and `install`."""
 
     @property
     def error(self) -> RaftclusterError | None:
-        """The error that describes the failed checks or the failed hosts, or None if everything has succeeded."""
+        """An error describing the failed checks or hosts, or None if everything succeeded."""
         return (self.report.error if self.report is not None else None) or failed(self.works)
 
     def rows(self) -> list[dict[str, Any]]:
@@ -126,7 +127,7 @@ class Pushed:
         ]
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the whole result as plain values that can be written as JSON."""
+        """Return the whole result as a JSON-serializable dict."""
         return {
             "artefact": None if self.artefact is None else self.artefact.hash,
             "version": None if self.artefact is None else self.artefact.version,
@@ -138,24 +139,24 @@ class Pushed:
 
 
 def artefact(folder: str | os.PathLike[str]) -> Artefact:
-    """Return the verified wheelhouse in `folder`, and build it first if the folder is empty or missing.
+    """Return the verified wheelhouse in `folder`, building it first if the directory is empty or missing.
 
-    A new wheelhouse gets the versions of the packages that are installed here. The call then waits for pip.
+    A new wheelhouse uses the locally installed package versions. Building blocks until pip finishes.
 
     Raises:
-        Refusal: The folder holds no wheelhouse, its files were changed, or the wheelhouse cannot be built.
+        Refusal: `folder` does not contain a wheelhouse, its files were modified, or the build failed.
     """
     path = Path(folder)
     return read(path) if exists(path) and any(path.iterdir()) else build(path)
 
 
 def installed_artefact() -> Artefact | None:
-    """Return the wheelhouse from which a push or the Debian package has installed the running program.
+    """Return the wheelhouse from which a push or the Debian package installed the running raftcluster.
 
-    The result is None if the program was installed in another way, for example with pip.
+    Returns None if raftcluster was installed some other way, for example with pip.
 
     Raises:
-        Refusal: The files of the wheelhouse were changed.
+        Refusal: The wheelhouse's files were modified.
     """
     folder = installed_from()
     return read(folder) if folder is not None else None
@@ -169,27 +170,28 @@ def install(
     join: bool = True,
     observers: Sequence[str] = (),
 ) -> Pushed:
-    """Install the program on hosts through SSH, and let them join an existing cluster.
+    """Install raftcluster on hosts over SSH, and join them to an existing cluster.
 
-    A host that fails does not affect the others. The changes to it are undone, unless it has already asked to join.
-    Calling again completes what is missing. Any thread may call this, and it waits until all hosts are done.
+    A failure on one host does not affect the others. Changes to the failed host are rolled back, unless it has already
+    asked to join. Calling again runs the remaining steps. May be called from any thread, and blocks until all hosts are
+    done.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
         way: How to log in, and what to install where. The default is `Way()`.
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
-        join: If true, the hosts join the cluster of this host's node, or else that of a node on one of them. If it is
-            false, or if there is no such node, the program is only installed.
-        observers: The hosts that join as observers, written like those of `wanted`. They need not be among these. A
-            host that is a member already keeps its role.
+        join: If true, the hosts join the cluster of the local node, or failing that, of a node on one of the hosts. If
+            false, or if there is no such node, raftcluster is only installed.
+        observers: The hosts that join as observers, in the same syntax as `wanted`. They need not be listed in
+            `wanted`. A host that is already a member keeps its role.
 
     Returns:
-        The outcome of each host. The failure of a step on a host is not raised, but is in `Pushed.error`.
+        The outcome for each host. A failed step is reported in `Pushed.error` rather than raised.
 
     Raises:
-        ChecksFailed: A host cannot be queried through SSH.
+        ChecksFailed: A host cannot be queried over SSH.
         Refusal: The hosts are nodes of different clusters, or the wheelhouse cannot be read or built.
-        RaftclusterError: The hosts cannot be selected, for one of the reasons that `browse` lists.
+        RaftclusterError: The hosts cannot be selected, for one of the reasons listed under `browse`.
     """
     return _install(wanted, way, check=check, join=join, observers=observers)
 
@@ -204,25 +206,25 @@ def setup(
     check: bool = False,
     observers: Sequence[str] = (),
 ) -> Pushed:
-    """Make a cluster of bare hosts through SSH.
+    """Set up a cluster on bare hosts over SSH.
 
-    This runs the preflight checks, installs the program, lets all hosts join, and waits a limited time until all
-    vote or observe. The first host that is to vote creates the cluster, unless this host or one of the others is
-    already a member of one. A new cluster of two voters gets the greylist's setting `on_unavailable=local`. Calling
-    again completes what is missing. Any thread may call this.
+    Runs the preflight checks, installs raftcluster, joins all hosts, and waits (with a timeout) until each is a voter
+    or an observer. The first host that is not an observer creates the cluster, unless this host or one of the others is
+    already a member of one. A new cluster of two voters gets the greylist setting `on_unavailable=local`. Calling again
+    runs the remaining steps. May be called from any thread.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
         way: How to log in, and what to install where. The default is `Way()`.
-        cluster: The name of the new cluster. It is needed only if a cluster is created.
+        cluster: The name of the new cluster. Required only if a cluster is created.
         lab: If true, the new cluster is created with `init --lab`.
-        mail: If false, the new cluster is created without mail. An existing cluster stays as it is.
+        mail: If false, the new cluster is created without mail. An existing cluster is not changed.
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
         observers: The hosts that join as observers, as for `install`.
 
     Returns:
-        The outcome of each host, as from `install`. If a preflight check fails, nothing is installed, and
-        `Pushed.report` has the remedies.
+        The outcome for each host, as for `install`. If a preflight check fails, nothing is installed, and
+        `Pushed.report` contains the remedies.
 
     Raises:
         Refusal: A cluster has to be created, and `cluster` is empty or all hosts are observers.
@@ -234,10 +236,11 @@ def setup(
 
 
 def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bool = False) -> Pushed:
-    """Upgrade the nodes on these hosts to the wheelhouse of `way`, one after the other and the leader last.
+    """Perform a rolling upgrade of the hosts' nodes to the wheelhouse in `way`, with the leader last.
 
-    The new release is put on every host before the first node stops. If a node does not come back, it gets its previous
-    release again, and the upgrade ends there. Any thread may call this, and it waits until the end.
+    The new release is installed on every host before the first node stops. If a node does not come back, it is rolled
+    back to its previous release and the upgrade stops. May be called from any thread, and blocks until the upgrade is
+    over.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
@@ -245,11 +248,11 @@ def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bo
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
 
     Returns:
-        The outcome of each host. The failure of a step on a host is not raised, but is in `Pushed.error`.
+        The outcome for each host. A failed step is reported in `Pushed.error` rather than raised.
 
     Raises:
         Refusal: One of the hosts cannot be queried or has no node, or the wheelhouse cannot be read or built.
-        RaftclusterError: The hosts cannot be selected, for one of the reasons that `browse` lists.
+        RaftclusterError: The hosts cannot be selected, for one of the reasons listed under `browse`.
     """
     with _Session(wanted, way or Way()) as session:
         hosts = session.checked.hosts
@@ -266,7 +269,7 @@ def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bo
 
 
 def _check_nodes(hosts: Sequence[CheckedHost]) -> None:
-    """Raise `Refusal` unless each of the hosts was seen to have a node."""
+    """Raise `Refusal` unless every host is known to have a node."""
     if silent := [each for each in hosts if each.facts is None]:
         raise Refusal(
             "; ".join(f"{each.name} cannot be queried: {each.failure}" for each in silent),
@@ -286,20 +289,20 @@ def _check_nodes(hosts: Sequence[CheckedHost]) -> None:
 
 
 def uninstall(wanted: Wanted | Sequence[str], way: Way | None = None) -> Pushed:
-    """Remove from the hosts what `setup`, `install` and `upgrade` have put there.
+    """Remove everything that `setup`, `install` and `upgrade` installed on the hosts.
 
     This fails on a host that still has a node, so destroy the cluster or remove the member first. A host that cannot be
-    queried through SSH is skipped, and does not appear in the result.
+    queried over SSH is skipped, and does not appear in the result.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
-        way: How to log in, and where the program is installed. The default is `Way()`.
+        way: How to log in, and where raftcluster is installed. The default is `Way()`.
 
     Returns:
-        The outcome of each host. The failure of a removal is not raised, but is in `Pushed.error`.
+        The outcome for each host. A failed removal is reported in `Pushed.error` rather than raised.
 
     Raises:
-        RaftclusterError: The hosts cannot be selected, for one of the reasons that `browse` lists.
+        RaftclusterError: The hosts cannot be selected, for one of the reasons listed under `browse`.
     """
     with _Session(wanted, way or Way()) as session:
         works = [Work(session.target(each)) for each in session.checked.hosts if each.facts is not None]
@@ -367,13 +370,13 @@ def _install(
 
 
 def is_named(candidate: Candidate, hosts: Sequence[str]) -> bool:
-    """Return True if one of the `hosts`, as the operator has written them, is a name or an address of `candidate`."""
+    """Return whether any of `hosts`, as typed by the operator, is a name or address of `candidate`."""
     typed = {name for each in named_hosts.hosts(hosts) for name in (each.name.lower(), *map(canonical, each.addresses))}
     return not typed.isdisjoint({candidate.name, *candidate.aliases, *candidate.addresses})
 
 
 class _Session:
-    """The hosts of one call, and access to them while the context manager is entered."""
+    """Context manager that queries the hosts of one deployment call and provides access to them."""
 
     def __init__(self, wanted: Wanted | Sequence[str], way: Way) -> None:
         self._wanted = wanted
@@ -410,7 +413,7 @@ class _Session:
         )
 
     def _trust_keys(self) -> bool:
-        """Add the keys that the caller accepts to known_hosts. Returns true if there are any."""
+        """Add the host keys that the caller accepts to known_hosts. Return whether any were added."""
         accepted = False
         for host in self.checked.hosts:
             if isinstance(host.failure, SshFailed) and host.failure.failure is Failure.KEY_UNKNOWN:
@@ -422,7 +425,7 @@ class _Session:
         return accepted
 
     def check_cluster(self, members: Sequence[CheckedHost]) -> None:
-        """Raises `Refusal` if the hosts and this host are members of different clusters."""
+        """Raise `Refusal` unless `members` and the local node, if any, all belong to the same cluster."""
         nodes = {each.name: each.node for each in members if each.node is not None}
         if self._here is not None and self._here.node is not None:
             nodes["this host"] = self._here.node
@@ -435,7 +438,7 @@ class _Session:
             )
 
     def examine(self, new: Sequence[CheckedHost]) -> Report:
-        """Run the preflight checks of the hosts without a node."""
+        """Run the preflight checks on the hosts that have no node yet."""
         report = checks.examine(
             replace(self.checked, hosts=tuple(new)),
             lambda each: shell_of(each, self._login, self._way.password),
@@ -444,7 +447,7 @@ class _Session:
             directory=str(self._way.directory),
             port=self._wanted.port if isinstance(self._wanted, Wanted) else PORT,
         )
-        # An interrupted push has begun these directories, and this one completes it.
+        # These data directories were left by an interrupted push, which this push will complete.
         begun = {each.name for each in new if each.facts is not None and each.facts.directory == "yes"}
         return Report(tuple(e for e in report.rows if e.check is not Check.INSTALLED or e.host not in begun))
 
@@ -458,24 +461,24 @@ class _Session:
         return TargetHost(host.name, shell_of(host.candidate, self._login, self._way.password), host.facts, paths)
 
     def member(self, members: Sequence[CheckedHost]) -> MemberCommand | None:
-        """This host's node, else the first of the `members`."""
+        """Return a command runner for the local node, or else for the first of `members`, or None."""
         return next(iter(self._commands(members).values()), None)
 
     def clones(self, members: Sequence[CheckedHost]) -> dict[str, Refusal]:
-        """Return an error for each clone among the `members`, by its name, and tell the operator of it."""
+        """Report each clone among `members` to the operator, and return the errors by host name."""
         errors = find_clones(members, self._here, self._commands(members), str(self._way.directory))
         for name, error in errors.items():
             self._way.say(name, f"failed: {error}")
         return errors
 
     def quarantine(self, members: Sequence[CheckedHost]) -> str:
-        """Return the options that give a new voter the members' quarantine, unless the caller has named one."""
+        """Return the `serve` options that copy the members' quarantine, or "" if the caller configured one."""
         if "--quarantine" in self._way.options:
             return ""
         return quarantine_options(statuses_of(self._commands(members)).values())
 
     def _commands(self, members: Sequence[CheckedHost]) -> dict[str, MemberCommand]:
-        """Return the way to the node of each of the `members` by its name, after that to this host's node."""
+        """Return command runners by host name: first for the local node, if any, then for `members`."""
         commands: dict[str, MemberCommand] = {}
         if self._here is not None and self._here.node is not None:
             commands["this host"] = partial(run_here, str(self._way.directory))

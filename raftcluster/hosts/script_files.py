@@ -1,9 +1,9 @@
-"""Reads the shell scripts in the folder `scripts`, which `./run lint` checks with shellcheck.
+"""Loader for the shell scripts in `scripts/`, which `./run lint` checks with shellcheck.
 
-Each file opens with a header that ends at the first empty line. The header says what the script does, and shows
-shellcheck which other script runs before it. Of the header, only a line `#!/bin/sh` is sent to a host.
+Each file starts with a header that ends at the first empty line. The header describes the script, and tells shellcheck
+which other script runs before it. It is stripped before the script is sent to a host, except for a `#!/bin/sh` line.
 
-A word such as `@USER@` stands for a value that the caller gives, as in the scripts of the Debian package.
+A word such as `@USER@` is a placeholder for a value supplied by the caller, as in the Debian package's scripts.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ _PLACEHOLDER: Final = re.compile(r"@([A-Z_]+)@")
 
 
 def read_script(name: str, **values: str) -> str:
-    """Return the script with this file name as a host runs it. The values are inserted without any quoting.
+    """Return the script in the file `name`, ready to run on a host. `values` are substituted without any quoting.
 
     Raises:
-        KeyError: The script has a placeholder for which no value is given.
+        KeyError: No value was given for one of the script's placeholders.
     """
     text = (files("raftcluster.hosts") / "scripts" / name).read_text(encoding="utf-8")
     header, body = text.split("\n\n", 1)

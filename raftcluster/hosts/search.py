@@ -1,7 +1,7 @@
-"""Finds hosts that could become nodes.
+"""The public API for finding and checking hosts that could become nodes.
 
-`discover` queries the providers, `browse` looks at given hosts, and `examine` checks them. None of them changes
-anything on a host or needs a running node.
+`discover` queries the providers, `browse` inspects given hosts, and `examine` runs the preflight checks on them. None
+of these modifies a host or needs a running node.
 """
 
 from __future__ import annotations
@@ -43,27 +43,26 @@ def discover(
     ssh_port: int = SSH_PORT,
     tried: bool = True,
 ) -> Survey:
-    """Find the hosts that this host's cluster software and DNS know.
+    """Find the hosts known to the local cluster software and to DNS.
 
-    Any thread may call this. It can take some seconds.
+    May be called from any thread, and can take several seconds.
 
     Args:
-        providers: The sources to ask, by their names in the entry point group `raftcluster.discovery`. `pacemaker`,
-            `keepalived`, `mx` and `srv` are built in. By default all installed providers are asked.
+        providers: The sources to query, by their names in the entry point group `raftcluster.discovery`. `pacemaker`,
+            `keepalived`, `mx` and `srv` are built in. By default, all installed providers are queried.
         domains: The domains whose MX and SRV records are read. The default is this host's domain.
-        nameservers: The name servers to ask for these records, as `ADDRESS` or `ADDRESS:PORT`. By default the system's
-            are asked.
-        port: The cluster's port on each host for which no source gives one.
-        ssh_port: The port at which the hosts are expected to offer SSH.
-        tried: If true, the call connects to both ports of each other host to see whether they are open. It sends
-            nothing.
+        nameservers: The name servers to query for these records, as `ADDRESS` or `ADDRESS:PORT`. By default, the
+            system's are used.
+        port: The cluster port for hosts whose sources do not specify one.
+        ssh_port: The port on which the hosts are expected to offer SSH.
+        tried: If true, connect to both ports on each remote host to see whether they are open. No data is sent.
 
     Returns:
-        The hosts, and the remarks of the providers. If `providers` is empty, the failure of a provider is only a
-        remark.
+        The hosts found and the providers' remarks. If `providers` is empty, a provider's failure is reported as a
+        remark rather than raised.
 
     Raises:
-        Refusal, MissingPrivilege, Unavailable: A provider that is named in `providers` has failed.
+        Refusal, MissingPrivilege, Unavailable: A provider named in `providers` failed.
     """
     inquiry = Inquiry(domains=tuple(to_names(domains)), nameservers=tuple(to_names(nameservers)))
     return survey(inquiry, only=to_names(providers) or None, port=port, ssh_port=ssh_port, tried=tried)
@@ -71,30 +70,30 @@ def discover(
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """A selection of hosts. It has the hosts that are named, and with `autodetect` those that `discover` finds."""
+    """A selection of hosts: those named explicitly, plus those that `discover` finds if `autodetect` is set."""
 
     hosts: Sequence[str] = ()
     """The hosts, each as `HOST`, `HOST:PORT` or `USER@HOST:PORT`.
 
-    HOST is a name or an address, PORT is the cluster's port, and USER is the account for SSH.
+    HOST is a name or an address, PORT is the cluster port, and USER is the SSH account.
     """
     files: Sequence[tuple[str, str]] = ()
-    """Files with more hosts, each as a pair of its text and its name.
+    """Files that list more hosts, as (contents, file name) pairs.
 
-    Blanks, commas or line ends separate the hosts, and `#` begins a comment.
+    Hosts are separated by spaces, commas or newlines, and `#` starts a comment.
     """
     autodetect: bool = False
-    """Whether the hosts that `discover` finds are added."""
+    """Whether to include the hosts that `discover` finds."""
     agree: Callable[[Survey], bool] = lambda found: True
-    """It is called with all hosts before any login. If it returns false, no host is used."""
+    """Confirmation callback. Receives all hosts before any login. If it returns false, none of them is used."""
     providers: Sequence[str] = ()
-    """The sources that `autodetect` asks, as for `discover`."""
+    """The sources that `autodetect` queries, as for `discover`."""
     domains: Sequence[str] = ()
     """The domains whose MX and SRV records `autodetect` reads, as for `discover`."""
     nameservers: Sequence[str] = ()
-    """The name servers that `autodetect` asks, as for `discover`."""
+    """The name servers that `autodetect` queries, as for `discover`."""
     port: int = PORT
-    """The cluster's port on each host for which neither its entry nor a source gives one."""
+    """The cluster port for hosts whose entry and sources do not specify one."""
 
 
 def browse(
@@ -105,25 +104,26 @@ def browse(
     directory: str | os.PathLike[str] = DIRECTORY,
     product: str = PRODUCT,
 ) -> Checked:
-    """Look at hosts through SSH, and report the problems that keep each from becoming a node.
+    """Inspect hosts over SSH, and report the problems that would prevent each from becoming a node.
 
-    This host, past members and the members of this host's cluster are left out. Any thread may call this. It waits for
-    name servers and for SSH, and changes nothing.
+    The local host, past members and members of the local cluster are skipped. Changes nothing. May be called from any
+    thread, and blocks on DNS and SSH.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
-        login: The options of ssh. The default is `Login()`.
-        realm: The trust realm to assume for hosts that are enrolled in no Kerberos realm.
+        login: SSH login options. The default is `Login()`.
+        realm: The trust realm to assume for hosts that are not enrolled in a Kerberos realm.
         directory: The node's data directory, both on the hosts and on this host.
         product: The product that the new nodes would run. It is compared with that of a host's existing node.
 
     Returns:
-        Each host once, even if it was given under several names. A failed login is a problem of that host.
+        One entry per host, even if a host was given under several names. A failed login is reported as one of that
+        host's problems.
 
     Raises:
         BadHost: A name is malformed or has no address. This is a `Refusal`.
         MixedRealms: The hosts are in different trust realms. The error names the hosts that differ.
-        Refusal, MissingPrivilege, Unavailable: A provider that is named in `Wanted.providers` has failed.
+        Refusal, MissingPrivilege, Unavailable: A provider named in `Wanted.providers` failed.
     """
     return look_at(wanted, login or Login(), realm, str(directory), product)[0]
 
@@ -136,18 +136,18 @@ def examine(
     directory: str | os.PathLike[str] = DIRECTORY,
     product: str = PRODUCT,
 ) -> Report:
-    """Run the preflight checks, which find what would keep hosts from becoming nodes.
+    """Run the preflight checks, which find anything that would prevent hosts from becoming nodes.
 
-    The arguments are those of `browse`. Each host listens at the cluster's port for a moment, so that the others can
-    try to connect. Nothing is changed. Any thread may call this, and it waits for SSH.
+    The arguments are the same as for `browse`. Each host briefly listens on the cluster port, so that the others can
+    try to connect. Changes nothing. May be called from any thread, and blocks on SSH.
 
     Returns:
-        The result of each check on each host, with a remedy for each failed check. A name without an address and a mix
-        of realms are failed checks here, and are not raised.
+        The result of each check on each host, with a remedy for each failed check. Unresolvable names and mixed realms
+        are reported as failed checks rather than raised.
 
     Raises:
         BadHost: A name is malformed. This is a `Refusal`.
-        Refusal, MissingPrivilege, Unavailable: A provider that is named in `Wanted.providers` has failed.
+        Refusal, MissingPrivilege, Unavailable: A provider named in `Wanted.providers` failed.
     """
     login = login or Login()
     checked, here = look_at(wanted, login, realm, str(directory), product, strict=False)
@@ -168,10 +168,10 @@ def look_at(
     include_members: bool = False,
     password: str = "",
 ) -> tuple[Checked, HostFacts | None]:
-    """Return the hosts as `browse` does, together with this host's facts.
+    """Inspect hosts like `browse`, and return the result together with the local host's facts.
 
-    `strict` has the same meaning as for `check`. With `include_members`, this host and the members of the cluster are
-    not left out. With a `password`, the hosts are queried as root through sudo.
+    `strict` is passed to `check`. If `include_members` is true, the local host and the cluster's members are not
+    skipped. If a `password` is given, the hosts are queried as root through sudo.
     """
     search = wanted if isinstance(wanted, Wanted) else Wanted(wanted)
     sightings = named_hosts.hosts(to_names(search.hosts))
@@ -204,15 +204,15 @@ def look_at(
 
 
 def shell_of(candidate: Candidate, login: Login, password: str = "") -> Shell:
-    """Return the shell of a host, through SSH unless it is this host; as root if there is a `password` for sudo."""
+    """Return a `Shell` for `candidate`, over SSH unless it is the local host. With a `password`, it uses sudo."""
     shell = LocalShell() if candidate.here else ssh_to(candidate, login)
     return Sudo(shell, password) if password else shell
 
 
 def known_hosts() -> list[str]:
-    """Return the sorted host names that this host knows, for completion in a shell.
+    """Return the sorted host names known to this host, for shell completion.
 
-    They come from the known_hosts files of this user and of the system, and from /etc/hosts. Hashed names are left out,
-    and so are files that are too long or cannot be read.
+    They come from the user's and the system's known_hosts files, and from /etc/hosts. Hashed names are skipped, as are
+    files that are too large or unreadable.
     """
     return host_names([KNOWN_HOSTS.expanduser(), Path("/etc/ssh/ssh_known_hosts"), Path("/etc/hosts")])

@@ -1,1 +1,1 @@
-"""Finds hosts that could become nodes, by asking cluster software and DNS."""
+"""Discovery of hosts that could become nodes, using cluster software and DNS."""

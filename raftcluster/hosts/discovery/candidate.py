@@ -1,6 +1,6 @@
-"""The types that describe discovered hosts. Nothing here does I/O.
+"""Data types for discovered hosts. No I/O.
 
-A `Sighting` is one source's record of a host, and a `Candidate` is a host that was merged from its sightings.
+A `Sighting` is one source's record of a host. A `Candidate` is the result of merging all sightings of one host.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from enum import StrEnum
 from typing import Any, Final
 
 PORT: Final = 9777
-"""The cluster's port unless a source gives another."""
+"""The default cluster port, used unless a source specifies another."""
 
 
 class State(StrEnum):
-    """A host's state according to a source. If sources differ, the first of these counts."""
+    """A host's state according to a source. If sources disagree, the state defined first here wins."""
 
     MEMBER = "member"
     """Active in the failover cluster."""
@@ -32,13 +32,13 @@ class Reach(StrEnum):
     UNTRIED = "untried"
     OPEN = "open"
     REFUSED = "refused"
-    """Nothing listens at the port, or a firewall rejects."""
+    """Nothing is listening on the port, or a firewall rejects the connection."""
     SILENT = "silent"
-    """Timed out: the host is down, or a firewall drops."""
+    """Timed out: the host is down, or a firewall drops the packets."""
     UNREACHABLE = "unreachable"
     UNRESOLVED = "unresolved"
     ANOTHER = "another"
-    """Another host answers. Only the port tests of the preflight can find this."""
+    """The wrong host answered. Only the preflight port tests can detect this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,10 +47,10 @@ class Sighting:
 
     provider: str
     origin: str
-    """The command, file or record."""
+    """The command, file or DNS record in which the host was found."""
     name: str = ""
     addresses: tuple[str, ...] = ()
-    """As the source gives them, which may be names as well."""
+    """The addresses as given by the source. They may also be host names."""
     port: int | None = None
     state: State = State.LISTED
     user: str = ""
@@ -58,51 +58,51 @@ class Sighting:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A host that could become a node, with all that the sources say about it."""
+    """A host that could become a node, with the merged information from all sources."""
 
     name: str
     """The host's name, or its address if no source has a name for it."""
     addresses: tuple[str, ...]
-    """The host's addresses. The tuple is empty if no source gives one and no name resolves.
+    """The host's addresses. Empty if no source provides one and none of its names resolves.
 
-    Those that the sources give come first. Those of its names follow, IPv4 before IPv6.
+    Addresses from the sources come first, followed by those resolved from its names, IPv4 before IPv6.
     """
     target: str = ""
-    """The name or address at which the other hosts reach this one. ssh gets it too, unless there is an `ssh_name`."""
+    """The name or address at which other hosts reach this one. Also passed to ssh, unless `ssh_name` is set."""
     port: int = PORT
     """The cluster's port on this host."""
     state: State = State.LISTED
-    """What the sources say about the host's state, for example that it is down or is a past member."""
+    """The host's state according to the sources, for example down or past member."""
     provenance: tuple[str, ...] = ()
-    """Where the host was found, with one text of the form `provider: origin` for each sighting."""
+    """Where the host was found: one `provider: origin` string per sighting."""
     aliases: tuple[str, ...] = ()
     """The other names of the host."""
     here: bool = False
-    """Whether this is the host on which the call runs."""
+    """Whether this is the local host."""
     user: str = ""
-    """The account for SSH. If it is empty, the default account is used."""
+    """The SSH account. If empty, the default account is used."""
     conflicts: tuple[str, ...] = ()
-    """The contradictions between the sources, each as a string."""
+    """Descriptions of any contradictions between the sources."""
     ssh: Reach = Reach.UNTRIED
     """The result of connecting to the host's SSH port."""
     cluster: Reach = Reach.UNTRIED
-    """The result of connecting to the cluster's port. `OPEN` means that something listens there, such as a node."""
+    """The result of connecting to the cluster port. `OPEN` means that something, such as a node, is listening."""
     ssh_name: str = ""
-    """The name under which ssh_config has a `HostName`, a `Port` or the like for this host, if it has any."""
+    """The name under which ssh_config has settings for this host, such as `HostName` or `Port`. Empty if none."""
 
     @property
     def wanted(self) -> bool:
-        """Whether the host is one to add, which means that it is neither this host nor a past member."""
+        """Whether the host should be added, meaning that it is neither the local host nor a past member."""
         return not self.here and self.state is not State.PAST
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the fields as plain values that can be written as JSON."""
+        """Return the fields as a JSON-serializable dict."""
         return asdict(self)
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A provider's answer."""
+    """The result of querying one discovery provider."""
 
     sightings: tuple[Sighting, ...] = ()
     remarks: tuple[str, ...] = ()
@@ -111,20 +111,20 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The result of `discover`, in which the answers of all providers are merged."""
+    """The result of `discover`: the merged results of all providers."""
 
     candidates: tuple[Candidate, ...]
-    """All hosts that were found, each once."""
+    """All hosts found, without duplicates."""
     remarks: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    """The remarks of each provider, by its name. A provider that raised an error has the remark `failed: ...`."""
+    """Remarks by provider name. A provider that raised an error has the remark `failed: ...`."""
 
     @property
     def wanted(self) -> tuple[Candidate, ...]:
-        """The candidates without this host and without past members."""
+        """The candidates, excluding the local host and past members."""
         return tuple(each for each in self.candidates if each.wanted)
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the candidates and the remarks as plain values that can be written as JSON."""
+        """Return the candidates and remarks as a JSON-serializable dict."""
         return {
             "candidates": [each.as_dict() for each in self.candidates],
             "remarks": {name: list(remarks) for name, remarks in self.remarks.items()},

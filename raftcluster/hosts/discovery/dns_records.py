@@ -1,7 +1,7 @@
-"""The providers `mx` and `srv`: the hosts in a domain's DNS records.
+"""The `mx` and `srv` discovery providers, which find hosts in a domain's DNS records.
 
 MX records (RFC 5321, section 5.1) name the hosts that receive a domain's mail; a single `.` means none (RFC 7505). SRV
-records (RFC 2782) of `_raftcluster._tcp.DOMAIN` name nodes and their ports.
+records (RFC 2782) for `_raftcluster._tcp.DOMAIN` name nodes and their ports.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 
 SERVICE: Final = "_raftcluster._tcp"
 SECONDS: Final = 5.0
-"""The time limit of one lookup, over all name servers."""
+"""Total timeout for one lookup, across all name servers."""
 DNS_PORT: Final = 53
 
 
 class MailExchangers:
-    """The hosts of MX records."""
+    """Discovery provider that finds hosts in MX records."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return one sighting per record. Raises `Refusal`, `Unavailable`."""
+        """Return one sighting per MX record. Raises `Refusal` or `Unavailable` if the lookup fails."""
         return _find(
             inquiry,
             "MX",
@@ -38,10 +38,10 @@ class MailExchangers:
 
 
 class Services:
-    """The hosts and ports of SRV records."""
+    """Discovery provider that finds hosts and ports in SRV records."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return one sighting per record. Raises `Refusal`, `Unavailable`."""
+        """Return one sighting per SRV record. Raises `Refusal` or `Unavailable` if the lookup fails."""
         return _find(
             inquiry,
             "SRV",
@@ -67,9 +67,9 @@ def _find(inquiry: Inquiry, kind: str, prefix: str, sighting: Callable[[str, Any
 
 
 def _records(resolver: Resolver, name: str, kind: str) -> list[Any]:
-    """Return the records, sorted by preference or priority.
+    """Look up the `kind` records for `name`, sorted by preference or priority.
 
-    Raises `Refusal` for an invalid name, and `Unavailable` without an answer.
+    Raises `Refusal` if the name is invalid, and `Unavailable` if no name server answers.
     """
     import dns.exception
     import dns.resolver
@@ -112,5 +112,5 @@ def _nameserver(text: str) -> Any:
 
 
 def _host(name: Any) -> str:
-    """Return a name without its final dot. The root's name is empty."""
+    """Return a DNS name in lowercase, without the trailing dot. The root becomes ""."""
     return str(name.to_text(omit_final_dot=True)).lower().removesuffix(".")

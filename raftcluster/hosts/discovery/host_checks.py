@@ -1,7 +1,8 @@
-"""`check`: query candidates through SSH and find what keeps each from becoming a node. Changes nothing on any host.
+"""Read-only checks over SSH for problems that would prevent a candidate from becoming a node.
 
-The hosts' answers (`remote.facts`) show what names and addresses cannot: two candidates that are one host, members of a
-cluster, trust realms, clocks. A host that cannot be queried stays in the list, with the reason.
+The facts that hosts report (see `remote.facts`) reveal what names and addresses cannot: two candidates that are the
+same host, existing cluster membership, trust realms and clock skew. A host that cannot be queried stays in the list,
+along with the reason.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ WORKERS: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class CheckedHost:
-    """A candidate with the facts that it reports."""
+    """A candidate together with the facts it reported and the problems found."""
 
     candidate: Candidate
     facts: HostFacts | None = None
     failure: RaftclusterError | None = None
     realm: str | None = None
     clock_off: float | None = None
-    """Seconds ahead of the median of all clocks: the least that the measurement proves."""
+    """Seconds by which the host's clock is ahead of the median: the smallest skew that the measurement proves."""
     problems: tuple[str, ...] = ()
 
     @property
@@ -40,11 +41,11 @@ class CheckedHost:
 
     @property
     def node(self) -> dict[str, Any] | None:
-        """node.json of the node on the host."""
+        """The contents of the host's node.json, or None if it has no node or could not be queried."""
         return self.facts.node if self.facts is not None else None
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the fields as plain values, for JSON."""
+        """Return the fields as a JSON-serializable dict."""
         return self.candidate.as_dict() | {
             "realm": self.realm,
             "clock_off": self.clock_off,
@@ -55,37 +56,37 @@ class CheckedHost:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """The result of `browse`, which has the hosts to add and their problems."""
+    """The result of `browse`: the hosts to add and their problems."""
 
     hosts: tuple[CheckedHost, ...]
-    """The hosts to add, each once, with the `facts` that it has reported and its `problems`."""
+    """The hosts to add, without duplicates, each with its reported `facts` and its `problems`."""
     realm: str
     """The trust realm of this host's cluster.
 
-    Without a cluster it is the realm that all hosts share, or else the declared one, or else `standalone`.
+    Without a cluster, it is the realm shared by all hosts, falling back to the declared realm and then to `standalone`.
     """
     left_out: tuple[tuple[str, str], ...] = ()
-    """This host, past members and members, if they were skipped. Each is a pair of its name and the reason."""
+    """The skipped hosts (the local host, past members and current members), as (name, reason) pairs."""
     remarks: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """The remarks of each provider, by its name."""
+    """Remarks by provider name."""
     mixed: MixedRealms | None = None
-    """The error that says that the hosts are in several realms. `browse` raises it, so there this is None."""
+    """The error for hosts in different realms, if any. Always None in a result of `browse`, which raises it."""
 
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
-        """The problems of all hosts, each as a pair of the host's name and a text."""
+        """The problems of all hosts, as (host name, description) pairs."""
         return tuple((host.name, problem) for host in self.hosts for problem in host.problems)
 
     @property
     def error(self) -> ChecksFailed | None:
-        """The error that names the hosts with problems, or None if no host has any."""
+        """An error naming the hosts that have problems, or None if there are none."""
         if not self.problems:
             return None
         names = ", ".join(dict(self.problems))
         return ChecksFailed(f"not fit to become nodes: {names}", subject=names, remedy="mend what is named for each")
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the result as plain values that can be written as JSON."""
+        """Return the result as a JSON-serializable dict."""
         return {
             "error": None if self.error is None else self.error.as_dict(),
             "hosts": [each.as_dict() for each in self.hosts],
@@ -105,13 +106,13 @@ def check(
     realm: str | None = None,
     strict: bool = True,
 ) -> Checked:
-    """Query all `candidates` concurrently. Any thread may call this, and it waits for SSH.
+    """Query all `candidates` concurrently and check them. Blocks on SSH, and may be called from any thread.
 
-    `here` has this host's facts. If this host has a node, its cluster is the one to join. `realm` is assumed for hosts
-    that are enrolled in none.
+    `here` holds the local host's facts. If the local host has a node, its cluster is the one to join. `realm` is
+    assumed for hosts that are not enrolled in a realm.
 
-    With `strict`, names that do not resolve raise `BadHost`, and hosts of different realms raise `MixedRealms`. Without
-    it, these errors are returned in `CheckedHost.failure` and `Checked.mixed`.
+    If `strict` is true, unresolvable names raise `BadHost`, and hosts in different realms raise `MixedRealms`.
+    Otherwise, these errors are returned in `CheckedHost.failure` and `Checked.mixed`.
     """
     unresolved = [each.name for each in candidates if not each.addresses]
     if unresolved and strict:
@@ -157,7 +158,7 @@ def _query(candidate: Candidate, shell: Shell, directory: str) -> CheckedHost:
 
 
 def _distinct(hosts: Sequence[CheckedHost]) -> list[CheckedHost]:
-    """Return each host once, under its first name, with the other names as aliases."""
+    """Merge entries that are the same host, keeping the first name and making the others aliases."""
     found: dict[object, CheckedHost] = {}
     for each in hosts:
         identity = each.facts.identity if each.facts is not None and each.facts.machine else each.name
@@ -177,13 +178,13 @@ def _distinct(hosts: Sequence[CheckedHost]) -> list[CheckedHost]:
 
 
 def _realm(facts: HostFacts | None, declared: str | None) -> str | None:
-    """Return the detected realm; the declared one for a host that is enrolled in none or could not be queried."""
+    """Return the detected realm, or the `declared` one if the host is not enrolled or could not be queried."""
     detected = facts.realm if facts is not None else None
     return detected if declared is None or detected not in (None, STANDALONE) else declared
 
 
 def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
-    """Return the error if the hosts are of several realms, or of another one than `own`, the cluster's."""
+    """Return an error if the hosts' realms differ from each other or from the cluster's realm, `own`."""
     by_realm: dict[str, list[str]] = {}
     for host in hosts:
         if host.realm not in (None, own):
@@ -201,13 +202,13 @@ def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
 
 
 def _median_clock(hosts: Iterable[CheckedHost]) -> float:
-    """Return the median of all clocks, including this host's, in seconds ahead of this host's."""
+    """Return the median offset of all clocks (including the local one) from the local clock, in seconds."""
     offsets = [sum(each.facts.clock_off) / 2 for each in hosts if each.facts is not None and each.facts.clock_off]
     return median([0.0, *offsets]) if len(offsets) > 1 else 0.0
 
 
 def _clock_off(facts: HostFacts | None, clock: float) -> float | None:
-    """Return the least certain offset from `clock`, or 0 if the clock may be right."""
+    """Return the smallest offset from `clock` that the measurement proves, or 0 if the host's clock may be right."""
     if facts is None or facts.clock_off is None:
         return None
     least, most = (each - clock for each in facts.clock_off)
@@ -215,7 +216,7 @@ def _clock_off(facts: HostFacts | None, clock: float) -> float | None:
 
 
 def _with_problems(host: CheckedHost, cluster: Mapping[str, Any] | None, product: str) -> CheckedHost:
-    """Add what keeps the host from joining the cluster of the node `cluster`, or a new one."""
+    """Return `host` with the problems that prevent it from joining `cluster` (a node.json), or a new cluster."""
     if host.facts is None:
         return host
     facts = host.facts

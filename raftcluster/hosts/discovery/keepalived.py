@@ -1,7 +1,7 @@
-"""The provider `keepalived` reads the unicast peers of this host's VRRP instances from keepalived's configuration.
+"""The `keepalived` discovery provider, which reads the unicast VRRP peers from the local keepalived configuration.
 
-keepalived does not publish which peers are up, so their state is `LISTED`. An instance that uses multicast names no
-peers. The configuration id is taken to be keepalived's default, which is the first label of the host's name.
+keepalived does not publish which peers are up, so their state is `LISTED`. An instance that uses multicast lists no
+peers. The configuration id is assumed to be keepalived's default, the first label of the host name.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ class VrrpInstance:
     name: str
     origin: str
     source: str = ""
-    """unicast_src_ip: this host's own address."""
+    """The value of `unicast_src_ip`, which is the local host's address."""
     peers: list[str] = field(default_factory=list)
-    """The addresses in unicast_peer; none with multicast."""
+    """The addresses in `unicast_peer`. Empty if the instance uses multicast."""
 
 
 class Keepalived:
-    """Applies includes and conditions as keepalived does on this host."""
+    """Discovery provider for keepalived. Evaluates includes and conditionals as keepalived would on this host."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return the peers, and this host if its address is configured. Raises `Refusal`, `MissingPrivilege`."""
+        """Return the peers, plus this host if its address is configured. May raise `Refusal` or `MissingPrivilege`."""
         site = inquiry.site
         if site.read(CONF) is None:
             return Found(remarks=(f"there is no {CONF}",))
@@ -57,18 +57,18 @@ class Keepalived:
 
 
 def vrrp_instances(path: str, read: Read, id: str) -> list[VrrpInstance]:
-    """Return the instances in the file `path` and its includes, with the configuration id `id`. Raises `Refusal`."""
+    """Parse the VRRP instances in `path` and its includes, using configuration id `id`. May raise `Refusal`."""
     found: list[VrrpInstance] = []
     blocks: list[list[str]] = []
     instance: VrrpInstance | None = None
-    words: list[str] = []  # of the last statement: its `{` may be on the next line
+    words: list[str] = []  # the last statement, whose `{` may be on the next line
 
     def end_statement() -> None:
         block = blocks[-1][:1] if blocks else []
         if instance is None or not words:
             return
         if block == ["unicast_peer"]:
-            instance.peers.append(words[0])  # the words after it limit the time to live
+            instance.peers.append(words[0])  # any further words are TTL limits
         elif block == ["vrrp_instance"] and words[0] == "unicast_src_ip" and len(words) > 1:
             instance.source = words[1]
 

@@ -1,10 +1,10 @@
-"""The lines of keepalived.conf after its preprocessor, from keepalived.conf(5).
+"""Preprocessor for keepalived.conf, following keepalived.conf(5).
 
-# and !                 begin a comment, unless in double quotes or behind a backslash
-include PATTERN         relative to the file; with wildcards and {a,b}
-@ID ..., @^ID ...       applies only if the configuration id is ID, is not ID
-$NAME=value             defines $NAME and ${NAME}; a backslash at the end adds the next line; expanded where it is used
-~SEQ(..), ~LST(..) ...  repeats the rest of the line for each number, each value
+# and !                 start a comment, unless in double quotes or after a backslash
+include PATTERN         relative to the including file; supports wildcards and {a,b}
+@ID ..., @^ID ...       applies only if the configuration id is (or is not) ID
+$NAME=value             defines $NAME and ${NAME}, expanded on use; a trailing backslash continues the line
+~SEQ(..), ~LST(..) ...  repeats the rest of the line for each number or value
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Final
 from raftcluster.errors import Refusal
 
 DEPTH: Final = 64
-"""The limit of nested includes, definitions and repetitions."""
+"""Maximum nesting depth of includes, definitions and repetitions."""
 CHARACTERS: Final = 16_000_000
-"""The limit of all files, as often as they are included, and all expansions together."""
+"""Maximum total size of all files and expansions. A file counts each time it is included."""
 _LEAST_CHARACTERS: Final = 50
-"""A shorter line counts as this many, which limits the number of lines, too."""
+"""Minimum size charged for a line, so that `CHARACTERS` also limits the number of lines."""
 _BEFORE_COMMENT: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*"?|[^#!"\\])*')
 _CONDITION: Final = re.compile(r"@(\^?)(\S*)(.*)")
 _DEFINITION: Final = re.compile(r"\$(\w+)\s*=\s*(.*)", re.DOTALL)
@@ -32,13 +32,13 @@ _BRACES: Final = re.compile(r"\{([^{}]*)\}")
 _WORD: Final = re.compile(r'"(?:\\.|[^"\\])*"|[{}]|[^\s{}"]+')
 
 Read = Callable[[str], Iterable[tuple[str, str]]]
-"""Returns (path, text) of the files that match a pattern."""
+"""A function that returns (path, text) for each file matching a pattern."""
 Lines = Iterator[tuple[str, list[str]]]
-"""The file and the words of each line. A quoted word keeps its quotes."""
+"""(file name, words) for each line. Quoted words keep their quotes."""
 
 
 class KeepalivedLines:
-    """One reading of a configuration. Raises `Refusal`."""
+    """Preprocessor state for one pass over a configuration. Raises `Refusal` if it is malformed or too large."""
 
     def __init__(self, read: Read, id: str) -> None:
         self._read, self._id = read, id
@@ -46,7 +46,7 @@ class KeepalivedLines:
         self._characters = 0
 
     def of(self, pattern: str, depth: int = 0) -> Lines:
-        """Yield the lines that apply, of all files that match."""
+        """Yield the preprocessed lines of all files that match `pattern`."""
         self._count(pattern, pattern, depth)
         if braces := _BRACES.search(pattern):
             for choice in braces[1].split(","):
@@ -105,7 +105,7 @@ def _without_comments(text: str) -> Iterator[str]:
 
 
 def _repetitions(file: str, kind: str, arguments: str) -> Iterator[dict[str, str]]:
-    """Return the definitions for each round of ~SEQ, ~SEQx or ~LST."""
+    """Return the variable definitions for each iteration of ~SEQ, ~SEQx or ~LST."""
     names, *rows = ([*map(str.strip, each.split(","))] for each in _BRACES.findall(arguments) or arguments.split(","))
     if kind == "LST":
         return (dict.fromkeys(names, "") | dict(zip(names, row, strict=False)) for row in rows)

@@ -1,9 +1,9 @@
-"""Merges sightings into one candidate per host. Only the functions in `NameLookup` do I/O.
+"""Merging of sightings into one candidate per host. All I/O goes through `NameLookup`.
 
-Two sightings are of one host if they share a name or an address. That may be an address of their own, or one to which
-their names resolve. Loopback addresses do not count, because a host's name often resolves to one on the host itself.
-The names `mx1` and `mx1.example.org` alone do not make two sightings one host. Contradictions between the sources are
-listed with the candidate.
+Two sightings refer to the same host if they share a name or an address, whether given directly or resolved from a name.
+Loopback addresses are ignored, because a host's own name often resolves to one locally. The names `mx1` and
+`mx1.example.org` alone are not enough to merge two sightings. Contradictions between sources are recorded in the
+candidate.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _ORDER: Final = list(State)
 
 @dataclass(frozen=True, slots=True)
 class NameLookup:
-    """Holds the functions that look up names and addresses. They may wait, and do not raise."""
+    """Functions for resolving names and addresses. They may block, but do not raise."""
 
     addresses: Callable[[str], Iterable[str]]
-    """The addresses of a name; none if it does not resolve."""
+    """Return the addresses of a name, or nothing if it does not resolve."""
     name: Callable[[str], str]
-    """The name of an address; empty if it has none."""
+    """Return the name of an address, or "" if it has none."""
     is_here: Callable[[str], bool]
-    """True for an address of this host."""
+    """Return whether an address belongs to the local host."""
 
 
 @dataclass(slots=True, eq=False)
@@ -37,7 +37,7 @@ class _Host:
     sightings: list[Sighting]
     names: list[str]
     addresses: list[str]
-    """Those that the sightings give first, then those of the names."""
+    """Addresses given in the sightings first, then those resolved from the names."""
 
     @property
     def reachable(self) -> list[str]:
@@ -53,9 +53,9 @@ class _Host:
 
 
 def candidates(sightings: Sequence[Sighting], lookup: NameLookup, port: int = PORT) -> list[Candidate]:
-    """Return one candidate per host, in the order of their first sightings.
+    """Return one candidate per host, in order of first sighting.
 
-    `port` is the cluster's port on each host for which no source gives one.
+    `port` is the cluster port for hosts whose sources do not specify one.
     """
     hosts: list[_Host] = []
     for sighting in sightings:

@@ -1,8 +1,7 @@
-"""Parses the hosts that the operator names as `HOST`, `HOST:PORT` or `USER@HOST:PORT`. Nothing here does I/O.
+"""Parser for hosts that the operator gives as `HOST`, `HOST:PORT` or `USER@HOST:PORT`. No I/O.
 
-HOST is a name or an address, PORT is the cluster's port, and USER is the account for SSH. An IPv6 address stands in
-brackets if a port follows. A file holds any number of hosts per line, separated by blanks or commas, and `#` begins a
-comment.
+HOST is a name or an address, PORT is the cluster port, and USER is the SSH account. An IPv6 address needs brackets if a
+port follows. A file may list any number of hosts per line, separated by spaces or commas, and `#` starts a comment.
 """
 
 from __future__ import annotations
@@ -18,19 +17,19 @@ from raftcluster.internal.arguments import spell_address, split_address
 
 NAME: Final = "typed"
 HOSTS: Final = 64
-"""The limit per command; a cluster has up to 9 voters."""
+"""Maximum number of hosts per command. A cluster has at most 9 voters."""
 _USER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@+\\-]*\$?")
 _WORD: Final = re.compile(r'[^\s,"\u200b\ufeff]+')
 
 
 class BadHost(Refusal):
-    """The text is no host, or the name does not resolve."""
+    """The string is not a valid host, or the name does not resolve."""
 
     code = "bad-host"
 
 
 def host(text: str, origin: str = "command line") -> Sighting:
-    """Parse one host. Raises `BadHost` with the reason."""
+    """Parse one host. Raises `BadHost` if it is invalid."""
 
     def invalid(reason: str) -> BadHost:
         return BadHost(
@@ -48,7 +47,7 @@ def host(text: str, origin: str = "command line") -> Sighting:
         raise invalid("'0' is no port")
     if is_address(name):
         return Sighting(NAME, origin, addresses=(name,), port=port, user=user)
-    name = name.removesuffix(".")  # The case is kept, because it matters to the aliases of ssh_config.
+    name = name.removesuffix(".")  # Preserve case, because it matters for ssh_config aliases.
     if not is_host(name):
         raise invalid("it is neither a host name nor an address")
     if name.replace(".", "").isdigit():

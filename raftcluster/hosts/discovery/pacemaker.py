@@ -1,10 +1,11 @@
-"""The provider `pacemaker` reads the hosts of a failover cluster from its commands, or else from corosync.conf.
+"""The `pacemaker` discovery provider, which finds the hosts of a failover cluster.
 
-The formats are described in crm_node(8), corosync-cmapctl(8), cmap_keys(7), cibadmin(8) and corosync.conf(5).
+It runs the pacemaker and corosync commands, and falls back to reading corosync.conf. The formats are described in
+crm_node(8), corosync-cmapctl(8), cmap_keys(7), cibadmin(8) and corosync.conf(5).
 
 `crm_node --list` includes past members. A node in corosync's nodelist or in the current membership belongs to the
-cluster, and any other is a past member. There may be no nodelist, because corosync can find nodes by multicast. An
-absent node may then be down or a past member, and it counts as down.
+cluster; any other is a past member. There may be no nodelist, because corosync can find nodes by multicast. In that
+case an absent node could be either down or a past member, and we treat it as down.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ T = TypeVar("T")
 
 
 class ClusterNode(NamedTuple):
-    """A node as all commands together describe it."""
+    """A failover cluster node, merged from the output of all commands."""
 
     id: str
     name: str
@@ -36,10 +37,10 @@ class ClusterNode(NamedTuple):
 
 
 class Pacemaker:
-    """Combines the commands of pacemaker and corosync. A command that fails is a remark."""
+    """Discovery provider that combines pacemaker and corosync output. A failed command is reported as a remark."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Raises `Refusal` if corosync.conf is malformed."""
+        """Return the hosts of the failover cluster. Raises `Refusal` if corosync.conf is malformed."""
         site = inquiry.site
         remarks: list[str] = []
 
@@ -85,8 +86,8 @@ def _from_file(site: Site, remarks: list[str]) -> Found:
 def conf_nodes(text: str) -> list[dict[str, str]]:
     """Return the keys and values of each node in corosync.conf.
 
-    Without a nodelist, the nodes are the udpu members of the first interface that has some. Other interfaces list the
-    same hosts again, and nothing says which of their addresses belong together.
+    Without a nodelist, the nodes are the udpu members of the first interface that has any. Other interfaces list the
+    same hosts again, with no way to tell which addresses belong to the same host.
 
     Raises:
         Refusal: The text is malformed. The error names the line.
@@ -129,7 +130,7 @@ def conf_nodes(text: str) -> list[dict[str, str]]:
 
 
 def known_nodes(text: str) -> list[tuple[str, str]]:
-    """Return the id and the name in each line of `crm_node --list`."""
+    """Parse the output of `crm_node --list` into (id, name) pairs."""
     return [(words[0], words[1]) for line in text.splitlines() if len(words := line.split()) >= 2]
 
 
@@ -139,7 +140,7 @@ def cmap_keys(text: str) -> dict[str, str]:
 
 
 def remote_nodes(text: str) -> list[str]:
-    """Return the names of pacemaker's remote nodes, which run no corosync, in the CIB's `nodes`. Raises `Refusal`."""
+    """Return the names of remote nodes (which do not run corosync) in the CIB's `nodes`. May raise `Refusal`."""
     try:
         root = ElementTree.fromstring(text)
     except ElementTree.ParseError as error:
@@ -150,9 +151,9 @@ def remote_nodes(text: str) -> list[str]:
 def cluster_nodes(
     known: list[tuple[str, str]], active: Collection[str], cmap: Mapping[str, str], remote: list[str]
 ) -> list[ClusterNode]:
-    """Return corosync's nodes in their order, followed by those that only pacemaker knows.
+    """Return corosync's nodes in configured order, followed by those known only to pacemaker.
 
-    `active` has the names of the nodes in the current partition.
+    `active` contains the names of the nodes in the current partition.
     """
     configured: dict[int, dict[str, str]] = {}
     for key, value in cmap.items():  # nodelist.node.NUMBER.KEY
@@ -180,9 +181,9 @@ def cluster_nodes(
 
 
 def runtime_addresses(cmap: Mapping[str, str], node: str) -> tuple[str, ...]:
-    """Return the addresses at which corosync last had a node.
+    """Return the addresses at which corosync last saw a node.
 
-    They are in the key `runtime.members.ID.ip`, as in `r(0) ip(10.77.0.1) r(1) ...`.
+    They come from the key `runtime.members.ID.ip`, whose value looks like `r(0) ip(10.77.0.1) r(1) ...`.
     """
     return tuple(each for members in _MEMBERS for each in _ADDRESS.findall(cmap.get(f"{members}.{node}.ip", "")))
 

@@ -1,4 +1,4 @@
-"""Discovery providers: their interface, their input, and the installed ones, which are found by entry point."""
+"""The discovery provider interface, and loading of installed providers by entry point."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.storage.directory import open_file
 
 DISCOVERY_FILE_BYTES: Final = 4 * MIB
-"""A configuration file of keepalived or corosync may be this large."""
+"""Maximum size of a keepalived or corosync configuration file."""
 
 
 GROUP: Final = "raftcluster.discovery"
@@ -29,7 +29,7 @@ PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """This host's files, below `root`, and commands, in `path`. Any thread may use it."""
+    """Access to the local host's files (under `root`) and commands (on `path`). Thread-safe."""
 
     root: Path = Path("/")
     path: str = PATH
@@ -41,7 +41,7 @@ class Site:
 
     @property
     def domain(self) -> str:
-        """The domain of this host's name; empty if it has none."""
+        """The domain part of the local host name, or "" if it has none."""
         if "." not in self.host_name and self.has("hostname"):
             try:
                 return self.run("hostname", "--fqdn").strip().partition(".")[2]
@@ -84,29 +84,29 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class Inquiry:
-    """The input of all providers."""
+    """The query that is passed to every discovery provider."""
 
     site: Site = field(default_factory=Site)
     domains: tuple[str, ...] = ()
-    """These domains are searched in DNS. Without any, this host's domain is searched."""
+    """Domains to search in DNS. If empty, the local host's domain is searched."""
     nameservers: tuple[str, ...] = ()
-    """`ADDRESS` or `ADDRESS:PORT`; empty: those of resolv.conf."""
+    """Name servers as `ADDRESS` or `ADDRESS:PORT`. If empty, those in resolv.conf are used."""
 
 
 class Provider(Protocol):
-    """A class that an entry point of the group `raftcluster.discovery` names, constructed without arguments.
+    """A discovery provider: a class registered in the entry point group `raftcluster.discovery`.
 
-    Other packages add providers in their metadata:
+    It is constructed without arguments. Other packages can add providers in their metadata:
 
         [project.entry-points."raftcluster.discovery"]
         inventory = "gateway.inventory:Inventory"
     """
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return the known hosts, with a remark if there are none.
+        """Return the hosts that this provider knows, with a remark if there are none.
 
-        Changes nothing and returns within seconds. Raises `RaftclusterError` if the source cannot be read.
-        Any thread may call this, but only one at a time.
+        Must have no side effects and return within seconds. Raises `RaftclusterError` if the source cannot be read. May
+        be called from any thread, but not concurrently.
         """
         ...
 
@@ -126,7 +126,7 @@ def load(name: str) -> Provider:
     entry = installed[name]
     try:
         provider: Provider = entry.load()()
-    except (ImportError, AttributeError, TypeError) as error:  # a defect of another package must not end discovery
+    except (ImportError, AttributeError, TypeError) as error:  # a bug in another package must not abort discovery
         raise Refusal(
             f"the provider {name} ({entry.value}) cannot be used: {error}",
             subject=name,

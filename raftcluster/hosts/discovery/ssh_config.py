@@ -1,7 +1,7 @@
-"""Applies the operator's ssh_config to a candidate, so that a host is reached as `ssh HOST` reaches it.
+"""Support for the operator's ssh_config, so that we reach a candidate the same way `ssh HOST` does.
 
-ssh_config says only how to log in. The members go on reaching a host by its name if that resolves, because the
-`HostName` may be on a network for administrators, or be the near end of a tunnel.
+ssh_config only determines how to log in. Members still connect to a host by its name if that resolves, because the
+`HostName` may be on a management network, or be the local end of a tunnel.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from raftcluster.hosts.remote.hostkeys import PORT
 from raftcluster.hosts.remote.ssh import Login, Ssh, SshRoute
 
 _ANY_HOST: Final = "any-host.invalid"
-"""This name gets the settings that ssh_config has for all hosts."""
+"""A dummy host name, used to obtain the ssh_config settings that apply to all hosts."""
 
 
 def ssh_to(candidate: Candidate, login: Login) -> Ssh:
-    """Return the ssh that logs in to a candidate."""
+    """Return an `Ssh` that logs in to `candidate`."""
     return Ssh(candidate.ssh_name or candidate.target, replace(login, user=candidate.user or login.user))
 
 
 def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup: NameLookup) -> tuple[Candidate, int]:
-    """Return the candidate with what ssh_config says about it, and the port of its SSH server.
+    """Return the candidate updated from ssh_config, and the port of its SSH server.
 
-    `typed` has the names and addresses of all hosts as the operator has written them. ssh_config may know a host by
-    one of these, and not by the name that DNS gives it.
+    `typed` contains the names and addresses of all hosts as the operator typed them. ssh_config may know a host by one
+    of these rather than by its DNS name.
     """
     known = {candidate.name, *candidate.aliases, *candidate.addresses}
     own = [word for word in typed if (canonical(word) if is_address(word) else word.lower()) in known]
@@ -49,7 +49,7 @@ def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup:
 
 
 def _with_own_credentials(candidate: Candidate, names: Sequence[str], login: Login) -> list[str]:
-    """Return those of a host's names for which ssh_config has another user or key than for any host."""
+    """Return the `names` for which ssh_config specifies a user or key other than the default for all hosts."""
 
     def credentials(name: str) -> list[tuple[str, str]]:
         return ssh_to(replace(candidate, ssh_name=name), login).credentials()
@@ -59,17 +59,17 @@ def _with_own_credentials(candidate: Candidate, names: Sequence[str], login: Log
 
 
 def _has_own_route(candidate: Candidate, login: Login) -> bool:
-    """Return True if ssh_config has another route to the candidate's target than to any host, such as a jump host."""
+    """Return whether ssh_config has a host-specific route to the candidate's target, such as a jump host."""
     own = ssh_to(replace(candidate, ssh_name=candidate.target), login).route()
     usual = ssh_to(replace(candidate, ssh_name=_ANY_HOST), login).route()
     return own != replace(usual, host=candidate.target.lower())
 
 
 def _with_addresses(candidate: Candidate, route: SshRoute, lookup: NameLookup) -> Candidate:
-    """Give a candidate whose name does not resolve the addresses of its `HostName`."""
+    """If the candidate's name does not resolve, fill in the addresses of its ssh_config `HostName`."""
     if candidate.addresses or not is_host(route.host):
         return candidate
     found = [route.host] if is_address(route.host) else sorted(lookup.addresses(route.host), key=lambda one: ":" in one)
-    # A loopback address is the near end of a tunnel, at which no other member could reach the host.
+    # A loopback address is the local end of a tunnel, so other members could not reach the host there.
     addresses = tuple(address for address in map(canonical, found) if not ip_address(address).is_loopback)
     return replace(candidate, addresses=addresses, target=route.host) if addresses else candidate

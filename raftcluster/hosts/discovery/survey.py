@@ -1,4 +1,4 @@
-"""`survey`: query all providers, merge their sightings, try to connect to each host. Changes nothing on any host."""
+"""The discovery run: query the providers, merge their sightings, and probe each host's ports. Read-only."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from raftcluster.internal.threads import ThreadPool
 from raftcluster.transport import sockets
 
 WORKERS: Final = 16
-"""Concurrent lookups and connections, because unresponsive servers take seconds each."""
+"""Number of concurrent lookups and connections. Each unresponsive server can take seconds."""
 CONNECT_SECONDS: Final = 2.0
-"""The connections to all addresses of a host may take this long together."""
+"""Total timeout for connecting to all addresses of one host."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
 
 
@@ -38,13 +38,13 @@ def survey(
     tried: bool = True,
     login: Login | None = None,
 ) -> Survey:
-    """Query the providers in `only`, or all installed ones if it is None. The sightings in `typed` come first.
+    """Query the providers in `only` (by default, all installed ones) and merge their sightings after those in `typed`.
 
-    With `tried`, this connects to the SSH port and the cluster's port of each host, and sends nothing. The error of a
-    provider in `only` is raised as a `RaftclusterError`, while that of any other becomes a remark. Any thread may call
-    this. It can take some seconds.
+    If `tried` is true, also connect to each host's SSH port and cluster port, without sending anything. An error from a
+    provider named in `only` is raised as a `RaftclusterError`; errors from other providers become remarks. May be
+    called from any thread, and can take several seconds.
 
-    A caller that is going to log in gives its `login`. ssh_config then applies, and decides the SSH port of each host.
+    Callers that intend to log in pass `login`. ssh_config then applies, and determines each host's SSH port.
     """
     words = [word for each in typed for word in (each.name, *each.addresses) if word]
 
@@ -64,9 +64,9 @@ def survey(
 
 
 def reach(addresses: Sequence[str], port: int, seconds: float = CONNECT_SECONDS) -> Reach:
-    """Return the best result of connecting to any of the addresses.
+    """Try to connect to `port` at each of `addresses`, and return the best result.
 
-    This sends nothing. It blocks the calling thread for up to `seconds`.
+    Sends nothing. Blocks for up to `seconds`.
     """
     best = Reach.UNRESOLVED
     end = time.monotonic() + seconds
@@ -115,7 +115,7 @@ def _query(name: str, inquiry: Inquiry, strict: bool) -> Found:
 
 
 def _lookup(pool: ThreadPool, sightings: Iterable[Sighting]) -> NameLookup:
-    """Return the system's name resolution, cached, with every name and address already looked up concurrently."""
+    """Return a caching system resolver, with all names and addresses in `sightings` prefetched concurrently."""
     resolve = cache(sockets.addresses)
     name_of = cache(sockets.name_of)
     given = {each for seen in sightings for each in (seen.name, *seen.addresses) if each}

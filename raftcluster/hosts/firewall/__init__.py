@@ -1,1 +1,1 @@
-"""Admits only members to a node's port."""
+"""Firewall rules that restrict a node's port to cluster members."""

@@ -1,12 +1,12 @@
-"""Finds the rules of other programs that block the cluster's port, and the commands that open it.
+"""Detection of other programs' firewall rules that block the cluster port, with commands to open it.
 
-Nothing here does I/O, and foreign rules are never changed. `obstacles` follows a new TCP connection from another host
-through every chain of the input hook. If one way through a chain accepts it and another drops it, the outcome cannot be
-told.
+This module does no I/O, and foreign rules are never modified. `obstacles` traces a new TCP connection from another host
+through every chain on the input hook. If one path through a chain accepts the connection and another drops it, the
+outcome is uncertain.
 
-The remedy is a command of the program that manages the chain. An nft command is proposed only for a table without a
-manager, because a manager writes its rules again from its own record, in which a rule of nft is missing or wrong. For
-example, iptables-save 1.8.7 omits nft's match of the port, so that the next restore opens every port.
+The suggested remedy is a command for the program that manages the chain. We suggest an nft command only for unmanaged
+tables, because a manager rewrites its rules from its own records, where a rule added with nft is missing or wrong. For
+example, iptables-save 1.8.7 omits nft's port match, so the next restore opens every port.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from raftcluster.hosts.firewall.table import Json, flags, is_node_table
 from raftcluster.hosts.firewall.verdicts import ChainVerdicts
 
 ChainKey = tuple[str, str, str]
-"""A chain is identified by its family, its table and its name."""
+"""A chain's identity: (family, table, name)."""
 _FAMILIES: Final = {"inet": {4, 6}, "ip": {4}, "ip6": {6}}
 """The IP versions that each family filters."""
 _IPTABLES: Final = {"ip": "iptables", "ip6": "ip6tables"}
 _IPTABLES_TABLES: Final = frozenset({"filter", "mangle", "nat", "security"})
-"""The tables in which iptables-nft manages a chain INPUT."""
+"""The tables in which iptables-nft manages an INPUT chain."""
 
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """A chain that drops the connections of other nodes, or may do so."""
+    """A firewall chain that drops, or may drop, connections from other nodes."""
 
     family: str
     table: str
@@ -39,7 +39,7 @@ class Obstacle:
     remedy: str
     is_certain: bool
     is_command: bool = True
-    """This is True if the `remedy` is a command for a root shell, and False if it is advice in words."""
+    """True if `remedy` is a command for a root shell, False if it is advice in prose."""
 
     def __str__(self) -> str:
         purpose = "to let the other nodes in" if self.is_certain else "if other nodes cannot connect"
@@ -49,9 +49,9 @@ class Obstacle:
 def obstacles(
     listing: Iterable[Json], port: int, but: str | None = None, versions: Collection[int] = ()
 ) -> list[Obstacle]:
-    """Return the chains in nft's listing that block `port` or may do so, except those in the table `but`.
+    """Return the chains in an nft listing that block or may block `port`, ignoring the table named `but`.
 
-    `versions` are the IP versions of the other nodes, if they are known.
+    `versions` are the IP versions that the other nodes use, if known.
     """
     tables: dict[tuple[str, str], Json] = defaultdict(dict)
     chains: dict[ChainKey, Json] = {}
@@ -74,7 +74,7 @@ def obstacles(
         outcomes = {chain.get("policy", "accept") if each == "return" else each for each in verdicts}
         if "drop" not in outcomes or "dormant" in flags(tables[family, table]):
             continue
-        # The table of another node admits only that node's cluster.
+        # Another node's table admits only that node's cluster.
         is_certain = outcomes == {"drop"} or is_node_table(table)
         if not is_certain:
             why = f"it cannot be told whether its rules let the other nodes reach tcp port {port}"
@@ -87,26 +87,26 @@ def obstacles(
         remedy = command or _opening_advice(table, port)
         found.append(Obstacle(family, table, name, why, remedy, is_certain, is_command=bool(command)))
     if not versions and all(each.family == "ip6" for each in found if each.is_certain):
-        # Many hosts close IPv6 altogether because they do not use it.
+        # Many hosts block IPv6 entirely because they do not use it.
         return [replace(each, is_certain=False) for each in found]
     return found
 
 
 def _opening_command(key: ChainKey, table: Json, siblings: Collection[str], port: int) -> str:
-    """Return the command that accepts `port` in a chain, or "" if there is none.
+    """Return the command that opens `port` in a chain, or "" if there is none.
 
-    `siblings` are the names of all chains in its table.
+    `siblings` are the names of all chains in the same table.
     """
     family, table_name, name = key
     if is_node_table(table_name):
         return ""
-    # INPUT_ZONES is a chain of firewalld with its iptables backend.
+    # firewalld creates INPUT_ZONES when it uses the iptables backend.
     if table_name == "firewalld" or "INPUT_ZONES" in siblings:
         return f"firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"
-    # ufw removes these chains when it is disabled, and leaves others.
+    # ufw removes these chains when it is disabled, but leaves its other chains behind.
     if "ufw-user-input" in siblings or "ufw6-user-input" in siblings:
         return f"ufw allow {port}/tcp"
-    # nft 1.0.6 garbles the names of flags. Any but `dormant` means an owner, and a dormant table drops nothing.
+    # nft 1.0.6 garbles flag names. Any flag but `dormant` implies an owner, and dormant tables drop nothing.
     if flags(table):
         return ""
     if family in _IPTABLES and table_name in _IPTABLES_TABLES and name == "INPUT":
@@ -116,7 +116,7 @@ def _opening_command(key: ChainKey, table: Json, siblings: Collection[str], port
 
 
 def _opening_advice(table_name: str, port: int) -> str:
-    """Return how to open `port` in a table that no command may change."""
+    """Return advice on opening `port` in a table for which we cannot suggest a command."""
     if is_node_table(table_name):
         return "give each node of this host a port of its own (serve --listen)"
     return f"open TCP port {port} in the program that owns the table, nft may not change it"

@@ -1,7 +1,7 @@
-"""Translates the rules of iptables-nft, and so those of ufw, into statements of nft. Nothing here does I/O.
+"""Translation of iptables-nft rules, including ufw's, into nft statements. No I/O.
 
-nft's JSON has only the name of an extension of iptables (`xt`), so "accept established connections" and "accept new
-ones" look alike. `iptables-nft-save` prints the same rules in the same order, with their options.
+nft's JSON shows only the name of an iptables extension (`xt`), so "accept established connections" and "accept new
+connections" look the same. `iptables-nft-save` prints the same rules in the same order, but with their options.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 from raftcluster.hosts.firewall.table import Json
 
 SAVE: Final = {"ip": "iptables-nft-save", "ip6": "ip6tables-nft-save"}
-"""The commands, by family."""
+"""The command that dumps the iptables rules of each address family."""
 _OPTION: Final = re.compile(r' (! )?(--?[a-z][\w-]*)((?: (?:"(?:\\.|[^"\\])*"|[^\s!-]\S*))*)')
 _LISTS: Final = {
     "-p": {"meta": {"key": "l4proto"}},
@@ -26,16 +26,16 @@ _LISTS: Final = {
     "--rt-type": {"exthdr": {"name": "rt", "field": "type"}},
 }
 _MODULES: Final = frozenset({"tcp", "multiport", "state", "conntrack", "addrtype", "comment"})
-"""Extensions that match by their options alone."""
+"""iptables extensions whose matching is determined entirely by their options."""
 
 
 def families_with_extensions(listing: Iterable[Json]) -> set[str]:
-    """Return the families whose rules need `fill_in`."""
+    """Return the address families whose rules use iptables extensions, and therefore need `fill_in`."""
     return {each["rule"]["family"] for each in listing if _has_extension(each.get("rule", {}))} & set(SAVE)
 
 
 def fill_in(listing: Iterable[Json], family: str, saved: str) -> None:
-    """Replace the statements of each rule that has an extension by those in `saved`, the output of `SAVE[family]`."""
+    """Rewrite in place each rule in `listing` that uses an extension, from `saved`, the output of `SAVE[family]`."""
     listed: dict[tuple[str, str], list[Json]] = defaultdict(list)
     for each in listing:
         if (rule := each.get("rule")) and rule["family"] == family:
@@ -45,7 +45,7 @@ def fill_in(listing: Iterable[Json], family: str, saved: str) -> None:
         for chain, options in re.findall(r"(?m)^-A (\S+)(.*)", text):
             chains.setdefault(chain, []).append(options)
         for chain, lines in chains.items():
-            if len(lines) != len(listed[table, chain]):  # The chain has changed between the two listings.
+            if len(lines) != len(listed[table, chain]):  # The chain changed between the two listings.
                 continue
             for rule, options in zip(listed[table, chain], lines, strict=True):
                 if _has_extension(rule):

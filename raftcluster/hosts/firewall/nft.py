@@ -1,4 +1,4 @@
-"""The command `nft`, run without a shell through its JSON interface."""
+"""Wrapper for the `nft` command, using its JSON interface and no shell."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ Json = Any
 
 
 class Nft:
-    """Each call starts a process and waits for it. Any thread but the tick thread may use it.
+    """Runner for nft commands. Each call blocks on a subprocess, so use it from any thread except the tick thread.
 
-    Raises `Refusal` if nft is missing or fails, `MissingPrivilege` if this user may not use it.
+    Methods raise `Refusal` if nft is missing or fails, and `MissingPrivilege` if the user is not permitted to use it.
     """
 
     def __init__(self, command: str | None = None) -> None:
-        """`command` is the path of nft; by default it is looked up in PATH and the system's folders."""
+        """Use the nft executable at `command`. By default, it is looked up in PATH and the system directories."""
         self._command = command
 
     def ruleset(self) -> list[Json]:
-        """Return all tables of this network namespace, with the options of iptables' extensions where available.
+        """Return all tables in this network namespace, with the options of iptables extensions where available.
 
-        The elements of named sets are left out (`-t`), because a blocklist takes seconds to list, and parsing it stops
-        all threads.
+        Elements of named sets are omitted (`-t`), because a blocklist takes seconds to list, and parsing it stalls all
+        threads.
         """
         listing = self._list("-t", "list", "ruleset")
         for family in iptables.families_with_extensions(listing):
@@ -48,7 +48,7 @@ class Nft:
         return listing
 
     def table(self, name: str) -> list[Json]:
-        """Return the table `name` of the family inet. The result is empty if it does not exist."""
+        """Return the listing of the inet table `name`, or an empty list if it does not exist."""
         try:
             return self._list("list", "table", "inet", name)
         except Refusal as error:
@@ -57,22 +57,22 @@ class Nft:
             raise
 
     def apply(self, commands: Sequence[Json]) -> None:
-        """Carry out all commands in one transaction."""
+        """Execute `commands` in a single transaction."""
         self._run(["-j", "-f", "-"], json.dumps({"nftables": list(commands)}))
 
     def digest(self, but: str | None = None, *, is_terse: bool = True) -> str:
-        """Return the SHA-256 of `lasting_rules`.
+        """Return the SHA-256 of the ruleset's `lasting_rules`, ignoring the table named `but`.
 
-        In the earliest build of 0.1 it is not terse: it covers the elements of sets.
+        `is_terse=False` includes set elements, as the earliest build of 0.1 did.
         """
         rules = lasting_rules(self._list(*(["-t"] if is_terse else []), "list", "ruleset"), but)
         return hashlib.sha256(json.dumps(rules, sort_keys=True).encode()).hexdigest()
 
     def prepare(self, port: int, say: Callable[[str], None]) -> dict[str, Any]:
-        """Return the entry "before" of node.json, with which `remove_table` compares the rules at the node's end.
+        """Return the "before" entry for node.json, which `remove_table` later compares with the ruleset.
 
-        This changes nothing. It calls `say` with a remedy for each foreign rule that blocks the port or may do so. A
-        former node's table does not count as foreign, because the new node removes it.
+        Changes nothing. Calls `say` with a remedy for each foreign rule that blocks or may block the port. A former
+        node's table does not count as foreign, because the new node will remove it.
         """
         found = obstacles(self.ruleset(), port)
         for each in found:
@@ -82,14 +82,14 @@ class Nft:
         return {"ruleset": self.digest(orphan), "terse": True}
 
     def node_tables(self, port: int) -> list[str]:
-        """Return the tables that nodes of this host have made for `port`."""
+        """Return the names of the tables that nodes on this host created for `port`."""
         return [each.table for each in obstacles(self.ruleset(), port) if is_node_table(each.table)]
 
     def remove_table(self, node_id: str, port: int, before: Mapping[str, Any]) -> tuple[str, bool]:
         """Delete a node's table if it exists.
 
         Returns:
-            The table's name, and whether the other rules are as they were `before` the node.
+            The table's name, and whether the remaining rules match `before`, the result of `prepare`.
         """
         table = NodeTable(table_name(node_id), port)
         if self.table(table.name):
@@ -137,7 +137,7 @@ def _execute(words: Sequence[str], stdin: str = "") -> subprocess.CompletedProce
         input=stdin,
         capture_output=True,
         encoding="utf-8",
-        errors="replace",  # The comment of a rule may be in any encoding.
+        errors="replace",  # Rule comments may be in any encoding.
         timeout=SECONDS,
         check=False,
         env={"PATH": PATH, "LC_ALL": "C"},

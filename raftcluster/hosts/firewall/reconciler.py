@@ -1,15 +1,15 @@
-"""`FirewallReconciler` keeps a node's nftables table equal to the cluster's membership.
+"""`FirewallReconciler`, which keeps a node's nftables table in sync with the cluster membership.
 
-It compares the wanted addresses with the kernel's table, not with what it set last, because another program may have
-flushed the rule set. It does so on its own thread, whenever the cluster's tables change and every few seconds. If the
-table cannot be maintained, the node goes on with an alarm and an event, since mutual TLS authenticates its peers in any
-case.
+It compares the desired addresses with the kernel's table rather than with what it last wrote, because another program
+may have flushed the ruleset. It runs on its own thread, whenever the cluster's tables change and every few seconds. If
+the nftables table cannot be maintained, the node raises an alarm, records an event and keeps running, since mutual TLS
+authenticates its peers anyway.
 
-The table is created from the stored addresses before the node listens, and every change is one transaction. So the port
-is never open to all. A member may come from its advertised address and, as behind a router, from the addresses of its
-invitation and of its links. All are stored, so that a failing name server does not lock members out. A member that
-comes from any other address is blocked. After 15 seconds its alarm `alone` names the command that admits it,
-`raftcluster members move`.
+The table is created from the stored addresses before the node listens, and every change is a single transaction, so the
+port is never open to everyone. A member may connect from its advertised address or, for example behind a router, from
+the addresses of its invitation and its links. All of these are persisted, so that a DNS failure does not lock members
+out. A member that connects from any other address is blocked. After 15 seconds, its `alone` alarm suggests the command
+that admits it, `raftcluster members move`.
 """
 
 from __future__ import annotations
@@ -35,49 +35,49 @@ log = logging.getLogger("raftcluster.firewall")
 
 INTERVAL_SECONDS: Final = 5.0
 CLOSE_SECONDS: Final = 5.0
-"""A name lookup cannot be interrupted."""
+"""How long `close` waits for the thread. Bounded because a name lookup cannot be interrupted."""
 FILE: Final = "firewall.json"
-"""The stored `MemberAddresses`, in the data directory."""
+"""The file in the data directory that stores `MemberAddresses`."""
 
 LINKS: Final = 4
-"""The number of link addresses that are remembered for each member."""
+"""Maximum number of link addresses remembered per member."""
 NAMES_SECONDS: Final = 60.0
-"""The interval of name lookups: within it a node that has moved is admitted."""
+"""How long name lookups are cached, and thus how long a node that has moved may wait to be admitted."""
 ADDRESSES: Final = 16
-"""The limit for one name."""
+"""Maximum number of addresses admitted for one host name."""
 
 Resolve = Callable[[str], Iterable[str]]
-"""Returns the addresses of a name; none if it does not resolve. Does not raise."""
+"""A function that returns the addresses of a name, or nothing if it does not resolve. Must not raise."""
 Note = Callable[..., None]
 """`note(event, **fields)` records an event."""
 
 
 @dataclass(frozen=True, slots=True)
 class WantedRules:
-    """The hosts that the cluster admits."""
+    """The hosts that the firewall should admit."""
 
     members: Mapping[str, str]
-    """Maps the id of each other member to its name or address."""
+    """The host name or address of each other member, by node id."""
     links: Mapping[str, str] = field(default_factory=dict)
-    """Maps the id of each linked member to the address of its link."""
+    """The link address of each connected member, by node id."""
     invited: Mapping[str, int] = field(default_factory=dict)
-    """Maps each invited name or address to the seconds that its invitation has left."""
+    """Seconds until each invitation expires, by invited name or address."""
     former: frozenset[str] = frozenset()
     """Members of a destroyed or recovered cluster, which may ask for its tombstone or the recovery statement."""
     moved: frozenset[str] = frozenset()
-    """New places of members whose change of address is not committed yet."""
+    """New addresses of members whose address change is not committed yet."""
     listed: frozenset[str] = frozenset()
     """Hosts that may ask to join with the shared secret."""
     joined_from: Mapping[str, Iterable[str]] = field(default_factory=dict)
-    """Maps the id of a member to the addresses of the invitation that it has used, while the cluster has that."""
+    """The addresses in the invitation that each member used, by node id, as long as the cluster retains it."""
 
 
 class FirewallReconciler(Background):
-    """Makes a node's nftables table follow the members.
+    """Background loop that keeps a node's nftables table in sync with the membership.
 
-    Any thread may use it, but the tick thread may call only `wake`.
+    May be used from any thread, but the tick thread may call only `wake`.
 
-    The table stays after `close`: the port needs no less protection while no node listens.
+    The table remains after `close`, because the port still needs protection while no node is listening.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class FirewallReconciler(Background):
         *,
         nft: Nft | None = None,
     ) -> None:
-        """`look` returns the wanted rules; it may raise `RaftclusterError` if the node does not know them yet."""
+        """`look` returns the desired rules, and may raise `RaftclusterError` if the node does not know them yet."""
         super().__init__("firewall", close_seconds=CLOSE_SECONDS, postpone_seconds=INTERVAL_SECONDS)
         self.table = table
         self.port = port
@@ -102,12 +102,12 @@ class FirewallReconciler(Background):
         self._nft = nft or Nft()
         self._known = self._stored()
         self._lock = threading.Lock()
+        # The rules that `prepare` created the table with. Used until `look` first succeeds.
         self._prepared: WantedRules | None = None
-        """The rules of a table that `prepare` has created, until `look` succeeds."""
         self._troubles: dict[str, str] = {}
         self._state: dict[str, Any] = {}
         self.obstacles: list[Obstacle] = []
-        """These chains of other programs are certain to keep the members out."""
+        """Other programs' chains that definitely block the members."""
 
     def prepare(self, members: Mapping[str, str]) -> None:
         """Create the table unless it exists, before the node listens. Does not wait for name servers."""
@@ -121,19 +121,19 @@ class FirewallReconciler(Background):
                 self._fail(error)
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the present alarms, by their codes."""
+        """Return the messages of the active alarms, by alarm code."""
         return dict(self._troubles)
 
     def state(self) -> dict[str, Any]:
-        """Return the firewall's part of the status.
+        """Return the firewall section of the node's status.
 
-        It has the table, the port, the admitted addresses, the counts of packets, and the foreign chains whose outcome
-        cannot be told.
+        It contains the table name, the port, the admitted addresses, the packet counts, and the foreign chains whose
+        outcome is uncertain.
         """
         return dict(self._state)
 
     def step(self) -> None:
-        """Compare and correct once. Raises `RaftclusterError` if the node does not know the wanted rules."""
+        """Reconcile the table once. Raises `RaftclusterError` if the node does not know the desired rules yet."""
         try:
             wanted = self._look()
             self._prepared = None
@@ -141,7 +141,7 @@ class FirewallReconciler(Background):
             if self._prepared is None:
                 self._check_foreign_rules_only()
                 raise
-            # A node that has just joined learns nothing newer before a member links to it.
+            # A node that has just joined cannot learn anything newer until a member connects to it.
             wanted = self._prepared
         with self._lock:
             if self._known.update(wanted.members, wanted.links, self._resolve, wanted.joined_from):
@@ -170,9 +170,9 @@ class FirewallReconciler(Background):
         return INTERVAL_SECONDS
 
     def _check_foreign_rules_only(self) -> None:
-        """Check the rules of other programs while the members are not known. They may be why the node is behind."""
+        """Check other programs' rules while the membership is unknown, since they may be why the node is behind."""
         with self._lock:
-            if self._closed.is_set() or "firewall" in self._troubles:  # Only a correct table ends that alarm.
+            if self._closed.is_set() or "firewall" in self._troubles:  # Only a correct table clears that alarm.
                 return
             try:
                 self._check_foreign_rules(self._known.addresses())
@@ -180,7 +180,7 @@ class FirewallReconciler(Background):
                 self._fail(error)
 
     def _check_foreign_rules(self, sources: Iterable[str]) -> list[Obstacle]:
-        """Return the chains that may keep out these addresses, and raise or end the alarm about the certain ones."""
+        """Return the foreign chains that may block `sources`, and raise or clear the alarm for those that surely do."""
         versions = {4 if "." in each else 6 for each in sources}
         foreign = self._remove_orphans(obstacles(self._nft.ruleset(), self.port, self.table, versions))
         self.obstacles = [each for each in foreign if each.is_certain]
@@ -189,7 +189,7 @@ class FirewallReconciler(Background):
         return foreign
 
     def _reconcile(self, table: NodeTable) -> KernelTable | None:
-        """Make the kernel's table equal to `table`. Returns the one before."""
+        """Update the kernel's table to match `table`. Return its previous state, or None if it did not exist."""
         found = KernelTable.read(self._nft.table(table.name), table.name)
         if found is None or not found.has_frame_of(table):
             self._create(table)
@@ -203,10 +203,10 @@ class FirewallReconciler(Background):
         return found
 
     def _remove_orphans(self, found: list[Obstacle]) -> list[Obstacle]:
-        """Remove the tables that former nodes have left for this port, and return the other obstacles.
+        """Remove the tables that former nodes left behind for this port, and return the remaining blocking chains.
 
-        The tables stay while another socket listens at the port, because that may be a node at another address of this
-        host.
+        The tables are kept while another socket is listening on the port, because it may belong to a node on another of
+        this host's addresses.
         """
         orphans = [each.table for each in found if is_node_table(each.table)]
         if not orphans or sockets.listeners(self.port) > 1:
@@ -267,14 +267,14 @@ class MemberAddresses:
         resolve: Resolve,
         joined_from: Mapping[str, Iterable[str]] = MappingProxyType({}),
     ) -> bool:
-        """Return True if anything has changed.
+        """Refresh the remembered addresses, and return whether anything changed.
 
-        By node id, `members` has the hosts and `links` the addresses of the links.
+        `members` maps node ids to hosts, and `links` maps node ids to link addresses.
         """
         before = self.named, self.seen
         self.named = {node: addresses_of(host, resolve) or self.named.get(node, []) for node, host in members.items()}
         self.seen = {node: addresses for node, addresses in self.seen.items() if node in members}
-        # A link that this node has dialled does not show from where the member connects, but its invitation does.
+        # An outgoing link does not reveal the member's source address, but the member's invitation does.
         for node in (joined_from.keys() & members.keys()) - self.seen.keys():
             invited = {each for host in joined_from[node] for each in addresses_of(host, resolve)}
             self.seen[node] = sorted(invited.difference(self.named[node]))[:LINKS]
@@ -286,7 +286,7 @@ class MemberAddresses:
 
 
 class AddressCache:
-    """Calls `resolve` for each name once per `NAMES_SECONDS`. Only one thread may use it."""
+    """A cache that calls `resolve` at most once per name every `NAMES_SECONDS`. Not thread-safe."""
 
     def __init__(self, resolve: Resolve, clock: Callable[[], float] = time.monotonic) -> None:
         self._resolve = resolve
@@ -302,7 +302,7 @@ class AddressCache:
 
 
 def addresses_of(host: str, resolve: Resolve) -> list[str]:
-    """Return the addresses of a name, sorted, or the address `host` itself."""
+    """Resolve `host` to a sorted list of addresses. An IP address resolves to itself."""
     try:
         return [nft_address(host)]
     except ValueError:

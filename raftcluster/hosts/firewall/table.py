@@ -1,4 +1,4 @@
-"""A node's own nftables table as nft's JSON (libnftables-json(5)), and reading it back from the kernel.
+"""A node's own nftables table: building it as nft JSON (libnftables-json(5)) and parsing the kernel's listing.
 
     table inet raftcluster_<id>
         sets      members4 members6                 addresses of members
@@ -7,9 +7,9 @@
         chain     input: accepts packets to the cluster's port from these addresses and from this host, drops all others
 
 An `accept` here ends only this chain, and does not override a drop in another table. Nothing can override a drop. The
-chain is stateless, so a removed address is cut off at once.
+chain is stateless, so a removed address is cut off immediately.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: no clock, no I/O.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ from raftcluster.hosts.addresses import canonical
 Json = Any
 PREFIX: Final = "raftcluster_"
 PRIORITY: Final = -10
-"""Before the usual filter chains (0), so that they do not count dropped packets as accepted."""
+"""Chain priority. Runs before the usual filter chains (0), so that they do not count dropped packets as accepted."""
 SLACK_SECONDS: Final = 5
-"""Timeouts may differ by this much, because the kernel counts them down."""
+"""Tolerance when comparing element timeouts, which the kernel counts down."""
 _SETS: Final = ("members4", "invited4", "members6", "invited6")
 _VOLATILE: Final = ("handle", "elem", "packets", "bytes", "index")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeTable:
-    """The wanted content of one node's table."""
+    """The desired contents of a node's nftables table."""
 
     name: str
     port: int
     members: frozenset[str] = frozenset()
-    """These are the members' addresses, as `nft_address` returns them."""
+    """The members' addresses, normalized by `nft_address`."""
     invited: Mapping[str, int] = field(default_factory=dict)
-    """Maps each invited address to the seconds that it has left."""
+    """Seconds until the invitation expires, by invited address."""
 
     @property
     def sources(self) -> frozenset[str]:
@@ -49,7 +49,7 @@ class NodeTable:
         return self.members | frozenset(self.invited)
 
     def creation(self) -> list[Json]:
-        """Return the commands that create the table, or replace it in the same transaction."""
+        """Return the commands that create the table, replacing any existing one in the same transaction."""
         return [*self.removal(), _add("table", name=self.name), *self._frame(), *self._elements()]
 
     def update(self) -> list[Json]:
@@ -59,7 +59,7 @@ class NodeTable:
     def removal(self) -> list[Json]:
         """Return the commands that remove the table if it exists.
 
-        nft cannot delete a missing table, so they add it first.
+        nft fails to delete a missing table, so the commands add it first.
         """
         return [_add("table", name=self.name), {"delete": {"table": {"family": "inet", "name": self.name}}}]
 
@@ -73,7 +73,7 @@ class NodeTable:
         return [*rules, [port, {"counter": "dropped"}, {"drop": None}]]
 
     def _frame(self) -> list[Json]:
-        """Return everything but the table itself and the sets' elements."""
+        """Return the commands that add the sets (without elements), counters, chain and rules."""
         sets = [
             _add(
                 "set",
@@ -103,14 +103,14 @@ class NodeTable:
 
 @dataclass(frozen=True, slots=True)
 class KernelTable:
-    """The actual content of a table."""
+    """The actual contents of an nftables table, as listed by the kernel."""
 
     frame: Json
-    """Everything but the elements and the counts."""
+    """The table's structure: everything except set elements and counter values."""
     members: frozenset[str]
     invited: dict[str, int]
     admitted: int
-    """This many packets were admitted."""
+    """Number of packets admitted."""
     dropped: int
 
     @classmethod
@@ -130,7 +130,7 @@ class KernelTable:
                     text = str(held.get("val", held))
                     try:
                         address = nft_address(text)
-                    except ValueError:  # another program has added it
+                    except ValueError:  # added by another program
                         address = text
                     if "timeout" in held:
                         invited[address] = int(held.get("expires", held["timeout"]))
@@ -142,7 +142,7 @@ class KernelTable:
         return cls(frame, frozenset(members), invited, **packets) if frame else None
 
     def has_frame_of(self, table: NodeTable) -> bool:
-        """Return True if only the elements may differ from `table`."""
+        """Return whether the structure matches `table`, ignoring set elements."""
         wanted = [each["add"] for each in table.creation()[2:] if "element" not in each["add"]]
         return _comparable(wanted) == _comparable(self.frame)
 
@@ -155,12 +155,12 @@ class KernelTable:
 
 
 def table_name(node_id: str) -> str:
-    """Return the name of a node's table, which differs between two nodes on one host."""
+    """Return the name of a node's table. It is derived from the node id, so that nodes on one host do not collide."""
     return PREFIX + node_id.replace("-", "")[:12]
 
 
 def is_node_table(name: str) -> bool:
-    """Return True for a name that `table_name` makes."""
+    """Return whether `name` has the format that `table_name` produces."""
     return re.fullmatch(PREFIX + "[0-9a-f]{12}", name) is not None
 
 
@@ -176,9 +176,9 @@ def nft_address(address: str) -> str:
 
 
 def lasting_rules(listing: Iterable[Json], but: str | None = None) -> list[Json]:
-    """Return a listing that changes only if an operator changes rules.
+    """Return the stable part of an nft listing, which changes only when an operator changes the rules.
 
-    Handles, counts, dynamic elements and the table named `but` are left out.
+    Handles, counter values, dynamic elements and the table named `but` are omitted.
     """
     return [
         {kind: _lasting(kind, body)}
@@ -196,7 +196,7 @@ def _lasting(kind: str, body: Json) -> Json:
 
 
 def _uncounted(value: Json) -> Json:
-    """Return a part of nft's listing without packets, bytes and remaining times, at any depth."""
+    """Recursively strip packet counts, byte counts and remaining times from part of an nft listing."""
     if isinstance(value, dict):
         counts = ("packets", "bytes", "expires", "used")
         return {key: _uncounted(each) for key, each in value.items() if key not in counts}
@@ -212,7 +212,7 @@ def _is(left: Json, right: Json) -> Json:
 
 
 def _comparable(objects: list[Json]) -> list[str]:
-    """Return a form for comparisons, in which only the order of rules counts."""
+    """Normalize nft objects for comparison. Order is significant only for rules."""
     texts = [
         repr([(kind, sorted({**body, "flags": flags(body)}.items())) for kind, body in each.items()])
         for each in objects

@@ -1,7 +1,7 @@
-"""Finds the possible verdicts of a table's chains on a new TCP connection from another host. Nothing here does I/O.
+"""Static evaluation of nftables chains: their possible verdicts on a new TCP connection from another host. No I/O.
 
-A match on something unknown (an address, a mark, a named set, an extension) may hold or not, so both ways are followed.
-The rules are in nft's JSON, which libnftables-json(5) describes.
+A match on something unknown (an address, a mark, a named set, an extension) may or may not succeed, so both branches
+are followed. The rules are in nft's JSON format, described in libnftables-json(5).
 """
 
 from __future__ import annotations
@@ -13,32 +13,32 @@ from typing import Final
 from raftcluster.hosts.firewall.table import Json
 
 _PASSIVE: Final = frozenset({"counter", "log", "mangle", "set", "notrack", "ct helper"})
-"""Statements that neither match nor decide."""
+"""Statements that neither match packets nor issue a verdict."""
 _PASSIVE_TARGETS: Final = frozenset({"LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS", "SET", "AUDIT", "TRACE"})
 _OTHER_PROTOCOLS: Final = frozenset({"udp", "udplite", "icmp", "icmpv6", "igmp", "sctp", "dccp", "esp", "ah"})
 _ORDER: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _ANY: Final = frozenset({"accept", "drop", "continue"})
 
 Match = bool | None
-"""Says whether a packet matches. It is None if that is unknown."""
+"""Whether a packet matches, or None if unknown."""
 
 
 class ChainVerdicts:
-    """Evaluates each chain of one table at most once."""
+    """Evaluator for the chains of one table. Results are memoized, so each chain is evaluated at most once."""
 
     def __init__(self, chains: Mapping[str, list[Json]], port: int) -> None:
-        """`chains` has the statements of each rule, by the name of its chain."""
+        """`chains` maps each chain name to its rules, each of which is a list of statements."""
         self._chains = chains
         self._port = port
         self._known: dict[str, set[str]] = {}
 
     def of(self, chain: str) -> set[str]:
-        """Return a chain's possible verdicts among "accept", "drop" and "return".
+        """Return a chain's possible verdicts, out of "accept", "drop" and "return".
 
-        The last also stands for the chain's end.
+        Reaching the end of the chain counts as "return".
         """
         if chain not in self._known:
-            self._known[chain] = {"return"}  # This ends a loop of jumps, which no kernel would list.
+            self._known[chain] = {"return"}  # Guards against jump loops, although no kernel would list one.
             found = {"continue"}
             for rule in [*self._chains.get(chain, []), [{"return": None}]]:
                 found = found - {"continue"} | self._of_rule(rule)
@@ -61,7 +61,7 @@ class ChainVerdicts:
         return {"continue"}
 
     def _of_statement(self, statement: Json) -> set[str]:
-        """Return a statement's possible verdicts. One that does not end its rule has none."""
+        """Return a statement's possible verdicts, or an empty set if it does not terminate its rule."""
         match statement:
             case {"accept": _} | {"drop": _} | {"return": _} | {"continue": _}:
                 return set(statement)
@@ -123,7 +123,7 @@ class ChainVerdicts:
 
 
 def _contains(right: Json, *spellings: str | int) -> Match:
-    """Return True if a value, range, list or anonymous set contains the value with these spellings."""
+    """Return whether a value, range, list or anonymous set contains any of `spellings`, or None if unknown."""
     match right:
         case {"range": [int(low), int(high)]}:
             return any(isinstance(each, int) and low <= each <= high for each in spellings)

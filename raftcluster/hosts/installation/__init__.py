@@ -1,1 +1,1 @@
-"""The steps that install and upgrade the program on other hosts."""
+"""The steps that install and upgrade raftcluster on other hosts."""

@@ -1,15 +1,15 @@
-"""The artefact: a wheelhouse with this package and all its dependencies, identified by one hash.
+"""The deployment artifact: a wheelhouse with this package and all its dependencies, identified by one hash.
 
-    FOLDER/SHA256SUMS       for `sha256sum -c`; its own SHA-256 is the artefact's hash
+    FOLDER/SHA256SUMS       for `sha256sum -c`; its own SHA-256 is the artifact's hash
     FOLDER/wheels/*.whl
 
-Equal hashes mean equal programs, because a host verifies both sums before it runs anything of the artefact, and
-installs from these files alone. A wheel with native code mostly fits one version of Python, so such a project has a
-wheel for each of `PYTHONS`.
+Equal hashes mean identical software, because a host verifies both checksums before it runs anything from the artifact,
+and installs only from these files. A wheel with native code usually supports a single Python version, so such a project
+has one wheel for each of `PYTHONS`.
 
-`build` uses pip and the versions of all packages that are installed here. It copies the sources of a checkout
-(`pip install --editable`), so that the build leaves nothing in it. Time stamps are fixed, so equal sources and versions
-give equal hashes. The C extension is the one that is built here, if any. It serves every version of Python.
+`build` runs pip, pinned to the locally installed package versions. For a checkout (`pip install --editable`), it builds
+from a copy of the sources to keep the checkout clean. Timestamps are fixed, so the same sources and versions produce
+the same hash. The locally built C extension is included, if there is one. It works with every Python version.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from importlib.metadata import Distribution
 
 ARTEFACT_BYTES: Final = 256 * MIB
-"""All wheels together may be this large. They are in memory while they are sent to a host."""
+"""Maximum total size of the wheels. They are held in memory while being sent to a host."""
 ARTEFACT_SUMS_BYTES: Final = 1 * MIB
-"""The file of checksums may be this large, which is enough for some 6,000 wheels."""
+"""Maximum size of the checksum file, enough for about 6,000 wheels."""
 
 
 log = logging.getLogger("raftcluster.artefact")
@@ -55,13 +55,13 @@ PACKAGE: Final = "raftcluster"
 EXTRAS: Final = "cli,quarantine,web"
 SECONDS: Final = 600.0
 EPOCH: Final = "315532800"
-"""The time stamp in wheels: the earliest that a zip file can hold."""
+"""The fixed timestamp for files in wheels: the earliest that a zip file can represent."""
 PYTHONS: Final = ((3, 11), (3, 12), (3, 13), (3, 14))
-"""The versions that hosts may have, whichever builds the artefact."""
+"""The Python versions supported on target hosts, regardless of which one builds the artifact."""
 GLIBC: Final = 28
-"""The minor version of the oldest C library that hosts may have: that of Red Hat 8."""
+"""Minor version of the oldest glibc supported on target hosts (that of Red Hat 8)."""
 _BACKPORTS: Final = ("typing-extensions",)
-"""Dependencies under older versions of Python only, which pip leaves out when a newer one runs it."""
+"""Dependencies needed only on older Python versions, which pip omits when it runs on a newer one."""
 _GIVE: Final = "give --artefact a FOLDER that `raftcluster artefact FOLDER` has made where pip reaches a package index"
 _REBUILD: Final = "rebuild it: raftcluster artefact FOLDER"
 _SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "raftcluster", "storage", "transport", "cli")
@@ -72,7 +72,7 @@ _NAME: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Wheel:
-    """One file of an artefact."""
+    """One wheel file in an artifact."""
 
     name: str
     sha256: str
@@ -80,7 +80,7 @@ class Wheel:
 
     @property
     def project(self) -> str:
-        """The normalized name of its project."""
+        """The wheel's normalized project name."""
         return _parse(self.name)["project"].lower().replace("_", "-")
 
     @property
@@ -88,7 +88,7 @@ class Wheel:
         return _parse(self.name)["version"]
 
     def fits(self, python: tuple[int, int]) -> bool:
-        """Return True if CPython of this version can install it. The platform is not compared."""
+        """Return whether this CPython version can install the wheel. The platform tag is not checked."""
         parts = _parse(self.name)
         for tag in parts["tag"].split("."):
             if tag in (f"py{python[0]}", f"py{python[0]}{python[1]}", f"cp{python[0]}{python[1]}"):
@@ -101,10 +101,10 @@ class Wheel:
 
 @dataclass(frozen=True, slots=True)
 class Artefact:
-    """A verified wheelhouse, which is a folder with the wheels of raftcluster and of all that it needs."""
+    """A verified wheelhouse: a directory with the wheels of raftcluster and all its dependencies."""
 
     folder: Path
-    """The folder that holds the file `SHA256SUMS` and the folder `wheels`."""
+    """The directory that contains `SHA256SUMS` and `wheels`."""
     wheels: tuple[Wheel, ...]
     """The wheels, sorted by their file names."""
 
@@ -115,12 +115,12 @@ class Artefact:
 
     @property
     def hash(self) -> str:
-        """The SHA-256 of `sums` in hexadecimal. Wheelhouses with equal hashes hold the same program."""
+        """The SHA-256 of `sums` in hexadecimal. Wheelhouses with the same hash contain the same software."""
         return hashlib.sha256(self.sums.encode()).hexdigest()
 
     @property
     def id(self) -> str:
-        """The first 16 digits of the hash. They name the release's folder on a host."""
+        """The first 16 digits of the hash, used as the name of the release directory on a host."""
         return self.hash[:16]
 
     @property
@@ -130,11 +130,11 @@ class Artefact:
 
     @property
     def size(self) -> int:
-        """The size of all wheels together, in bytes."""
+        """The total size of the wheels, in bytes."""
         return sum(each.size for each in self.wheels)
 
     def unfit(self, python: tuple[int, int]) -> list[str]:
-        """Return the file names of the wheels of each project that has no wheel for this version of CPython.
+        """Return the wheel file names of all projects that have no wheel for the given CPython version.
 
         `python` is a version such as `(3, 11)`. An empty list means that this version can install the wheelhouse.
         """
@@ -146,13 +146,13 @@ class Artefact:
 
 
 def seal(folder: Path) -> Artefact:
-    """Write SHA256SUMS for the wheels in `folder`, and read the artefact. Raises as `read`, and `OSError`."""
+    """Write SHA256SUMS for the wheels in `folder`, and return the artifact. May raise `Refusal` or `OSError`."""
     (folder / SUMS).write_text(Artefact(folder, _wheels(folder)).sums)
     return read(folder)
 
 
 def read(folder: Path) -> Artefact:
-    """Read and verify the artefact in `folder`. Raises `Refusal` if it is none, or was changed."""
+    """Read and verify the artifact in `folder`. Raises `Refusal` if it is invalid or was modified."""
 
     def invalid(reason: str) -> Refusal:
         return Refusal(f"{folder} {reason}", subject=str(folder), remedy=_REBUILD)
@@ -173,22 +173,22 @@ def read(folder: Path) -> Artefact:
 
 
 def installed_from() -> Path | None:
-    """Return the folder of the artefact from which a push or the Debian package has installed the running program.
+    """Return the artifact directory from which a push or the Debian package installed the running raftcluster.
 
-    The result is None if the program was installed in another way.
+    Returns None if raftcluster was installed some other way.
     """
     folder = Path(sys.prefix).parent
     return folder if is_file(folder / SUMS) and is_dir(folder / WHEELS) else None
 
 
 def running() -> str:
-    """Return the hash of that artefact, or "". Does not verify the wheels."""
+    """Return the hash of the artifact that raftcluster is running from, or "". Does not verify the wheels."""
     folder = installed_from()
     return "" if folder is None else hashlib.sha256((folder / SUMS).read_bytes()).hexdigest()
 
 
 def build(folder: Path) -> Artefact:
-    """Build an artefact in `folder`, which must be empty or missing. Waits for pip. Raises `Refusal`."""
+    """Build an artifact in `folder`, which must be empty or missing. Blocks on pip. Raises `Refusal` on failure."""
     from importlib.metadata import (
         PackageNotFoundError,
         distribution,
@@ -225,20 +225,20 @@ def build(folder: Path) -> Artefact:
 
 
 def given_or_built(given: Path | None, folder: Path) -> Artefact:
-    """Return the artefact `given`, else that of the running program, else one that is built in `folder`."""
+    """Return the artifact at `given`, falling back to the one we are running from, then to a new build in `folder`."""
     source = given or installed_from()
     return read(source) if source is not None else build(folder)
 
 
 def _add_native_wheels(folder: Path) -> None:
-    """Add the published wheels for other hosts, and drop those for this host that they replace."""
+    """Download published native wheels for other hosts, and delete the host-specific wheels that they supersede."""
     built = [each for each in _wheels(folder) if not each.name.endswith("-any.whl")]
     systems = [*(f"manylinux_2_{minor}" for minor in range(GLIBC, 16, -1)), "manylinux2014"]
     words = ["--no-deps", "--only-binary=:all:", f"--dest={folder / WHEELS}"]
     words += [f"--platform={each}_{platform.machine()}" for each in systems]
     words += [f"{each.project}=={each.version}" for each in built]
     for major, minor in PYTHONS:
-        with suppress(Refusal):  # the artefact serves the other versions, and a host with this one is told so
+        with suppress(Refusal):  # the other versions still work, and a host with this one gets an error
             _run_pip("download", f"--python-version={major}.{minor}", *words)
     replaced = {each.project for each in _wheels(folder) if each not in built and each.fits(sys.version_info[:2])}
     for each in built:
@@ -263,7 +263,7 @@ def _wheels(folder: Path) -> tuple[Wheel, ...]:
 
 
 def _content(file: Path, most: int) -> bytes:
-    """Read a file of an artefact. Raises `Refusal`, `OSError`."""
+    """Read an artifact file of at most `most` bytes. May raise `Refusal` or `OSError`."""
     with open_file(file) as opened:
         try:
             return read_limited(opened, most, _REBUILD, str(file))
@@ -279,19 +279,19 @@ def _parse(name: str) -> re.Match[str]:
 
 
 def _checkout(installed: Distribution) -> Path | None:
-    """Return the folder of sources from which it was installed, if any. Raises `Refusal` if that is gone."""
+    """Return the source directory that the package was installed from, if any. Raises `Refusal` if it is gone."""
     origin = json.loads(installed.read_text("direct_url.json") or "{}")
     if "dir_info" not in origin:
         return None
     path = Path(unquote(urlsplit(origin["url"]).path))
-    if not is_file(path / "pyproject.toml"):  # What an index has under this name may be another program.
+    if not is_file(path / "pyproject.toml"):  # A package of this name on an index may be a different program.
         text = f"{PACKAGE} was installed from {path}, which is gone"
         raise Refusal(text, subject=str(path), remedy=f"put the sources there again, or {_GIVE}")
     return path
 
 
 def _copy(checkout: Path, target: Path) -> Path:
-    """Copy the files that the wheel is made of, without the links that serve static tools."""
+    """Copy the sources needed to build the wheel, omitting the symlinks that exist for static analysis tools."""
 
     def ignored(folder: str, names: list[str]) -> set[str]:
         return {each for each in names if each.endswith(("__pycache__", ".so")) or is_symlink(Path(folder) / each)}
@@ -305,7 +305,7 @@ def _copy(checkout: Path, target: Path) -> Path:
             shutil.copyfile(source, target / name)
     folder = target / PACKAGE / "native"
     built = native.EXTENSION
-    if built is not None and checksum(folder) == built.CHECKSUM:  # A host cannot notice an outdated one.
+    if built is not None and checksum(folder) == built.CHECKSUM:  # The target host cannot detect a stale build.
         shutil.copyfile(built.__file__, folder / Path(built.__file__).name)
     else:
         log.warning("this release has no C extension, since none is in use here: %s", native.COST)

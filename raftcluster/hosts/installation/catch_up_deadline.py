@@ -1,4 +1,4 @@
-"""The deadline of a wait for members to catch up. With large tables or a slow line, that may rightly take hours."""
+"""A progress-based timeout for members to catch up, which can take hours with large tables or a slow link."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 TRAILS: Final = 1_000
-"""A member that has caught up may trail by this many log entries, because clients go on writing."""
+"""Maximum lag, in log entries, of a member that counts as caught up. Nonzero because clients keep writing."""
 REPORT_SECONDS: Final = 30.0
-"""The operator is told at this interval what the wait is for."""
+"""Minimum interval between progress reports to the operator."""
 
 
 class CatchUpDeadline:
-    """A deadline that restarts whenever a copy of the tables grows, or a member gains on the leader."""
+    """A deadline that resets whenever a snapshot transfer makes progress or a member gains on the leader."""
 
     def __init__(self, seconds: float, say: Callable[[str, str], None]) -> None:
-        """Allow `seconds` without progress. `say` is called with a member's name and a text about its progress."""
+        """Allow `seconds` without progress. `say` is called with a member's name and a progress message."""
         self._seconds = seconds
         self._say = say
         self._advanced_at = time.monotonic()
         self._reported_at = time.monotonic()
+        # Bytes of each snapshot transfer at the last poll, by (receiver name, step).
         self._copied: dict[tuple[str, str], int] = {}
-        """The bytes of each copy at the last look, by the name of its receiver and by its step."""
+        # Each member's smallest lag, in entries, since its last snapshot transfer.
         self._least_lag: dict[str, int] = {}
-        """The fewest entries by which each member has trailed since its last copy."""
 
     def has_passed(self, statuses: Iterable[Mapping[str, Any]]) -> bool:
-        """Look at the newest status of some nodes, and return True if nothing has advanced for too long."""
+        """Record any progress shown in the latest node `statuses`, and return whether the deadline has passed."""
         for status in statuses:
             self._follow_copies(status)
             self._follow_lags(status)

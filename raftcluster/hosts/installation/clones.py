@@ -1,8 +1,8 @@
-"""Finds the hosts whose data directory is a copy of a member that lives on another host.
+"""Detection of clones: hosts whose data directory is a copy of a member on another host.
 
-Such a clone has the member's identity, and must never be started beside its original. A host is taken for one only if
-the member's address is not its own, and if the original is seen as well. The address alone proves nothing, because the
-members may reach each other through NAT or on another network.
+A clone has the member's identity, and must never be started alongside the original. A host is considered a clone only
+if the member's address is not one of its own and the original is also visible. The address alone proves nothing,
+because members may reach each other through NAT or over another network.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from raftcluster.transport import sockets
 def find_clones(
     hosts: Sequence[CheckedHost], here: HostFacts | None, commands: Mapping[str, MemberCommand], directory: str
 ) -> dict[str, Refusal]:
-    """Return an error for each clone among the `hosts`, by its name. This changes nothing.
+    """Return an error for each clone among `hosts`, by host name. Read-only.
 
-    `here` has the facts of this host. `commands` reach the nodes of the hosts by their names, and that of this host.
+    `here` holds the local host's facts. `commands` has a command runner for each host's node, by host name, and one for
+    the local node.
     """
     away = [host for host in hosts if host.node is not None and not _has_members_address(host, host.node)]
     statuses = statuses_of(commands) if away else {}
@@ -47,7 +48,7 @@ def find_clones(
 
 
 def _has_members_address(host: CheckedHost, node: Mapping[str, Any]) -> bool:
-    """Return whether the address at which the members look for `node` is one of the host's."""
+    """Return whether the advertised address of `node` belongs to `host`."""
     match node.get("advertise"):
         case [str(name), _]:
             return not set(host.candidate.addresses).isdisjoint(map(canonical, sockets.addresses(name)))

@@ -1,8 +1,8 @@
-"""`enrol` makes hosts on which the program is installed members of one cluster.
+"""Enrollment of hosts as members of one cluster.
 
-If there is no member yet, the first host that is to vote creates the cluster. All others are invited before any of them
-joins, so that one generation of certificates is made for all. A token passes from the member that issues it, through
-this process, to the standard input of the host that joins.
+If there is no member yet, the first host that is not an observer creates the cluster. All other hosts are invited
+before any of them joins, so that a single certificate generation covers them all. Each token travels from the issuing
+member, through this process, to the standard input of the joining host.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ VOTERS_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 0.5
 
 MemberCommand = Callable[..., Any]
-"""Runs `raftcluster WORDS... --json` at a member and returns the result. Raises `RaftclusterError`."""
+"""Runs `raftcluster WORDS... --json` on a member and returns the result. Raises `RaftclusterError` on failure."""
 
 
 class NewCluster(NamedTuple):
@@ -39,7 +39,7 @@ class NewCluster(NamedTuple):
 
 
 def run_here(directory: str, *words: str) -> Any:
-    """`MemberCommand` of this host's node, after its data directory."""
+    """Run a command on the local node in `directory`. With `directory` bound, this is a `MemberCommand`."""
     command = [sys.executable, "-m", "raftcluster.cli", "-C", directory, *words, "--json"]
     result = run(command, "", COMMAND_SECONDS)
     if result.status != 0:
@@ -48,7 +48,7 @@ def run_here(directory: str, *words: str) -> Any:
 
 
 def statuses_of(commands: Mapping[str, MemberCommand]) -> dict[str, dict[str, Any]]:
-    """Return the status of those nodes that answer, by the keys of `commands`."""
+    """Return the status of each node that responds, keyed like `commands`."""
     statuses = {}
     for name, command in commands.items():
         with suppress(RaftclusterError):
@@ -63,14 +63,14 @@ def enrol(
     member: MemberCommand | None,
     new_cluster: NewCluster | None,
 ) -> None:
-    """Install the program on all hosts and let them join the cluster of `member`, or `new_cluster` if there is none."""
+    """Install raftcluster on all hosts and join them to the cluster of `member`, or else create `new_cluster`."""
     rollout.prepare(works)
-    # Members that do not run are started first, because one of them may have to issue the invites.
+    # Start stopped members first, because one of them may have to issue the invitations.
     rollout.finish([each for each in works if InstallStep.ENTER not in each.left])
     alive = [each for each in works if each.error is None]
     if member is None and new_cluster is not None and alive:
         founder = next((each for each in alive if not each.is_observer), None)
-        if founder is None:  # The hosts that were to vote have failed, and their errors are reported.
+        if founder is None:  # All prospective voters failed, and their errors have been reported.
             return
         rollout.finish([founder], lambda work: _creation(candidates[work.name], work.name, new_cluster))
         if founder.error is not None:
@@ -83,11 +83,12 @@ def enrol(
 
 
 def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Sequence[Work]) -> list[dict[str, Any]]:
-    """Wait until the hosts are linked, and each votes or observes, or until `VOTERS_SECONDS` pass without progress.
+    """Wait until every host is a connected voter or observer, or until `VOTERS_SECONDS` pass without progress.
 
-    The members must also have certificates of one generation, except for observers on other hosts.
+    All members must also have certificates of the same generation, except observers that are not in `works`.
 
-    Returns the members as `member`, else the first host with a node, reports them; none without either.
+    Returns the member list as reported by `member`, or else by the first host with a node. The list is empty if neither
+    exists.
     """
     member = member or next((each.target.command for each in works if each.status), None)
     if member is None:
@@ -104,7 +105,7 @@ def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Seque
         statuses = [status]
         for work in works:
             if work.member_name in names - voters:
-                with suppress(RaftclusterError):  # Only a host itself knows how far it has installed its copy.
+                with suppress(RaftclusterError):  # Only the host itself knows its snapshot install progress.
                     statuses.append(work.target.command("status"))
         if deadline.has_passed(statuses):
             return rows
@@ -112,7 +113,7 @@ def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Seque
 
 
 def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Sequence[Work]) -> None:
-    """Say what a cluster of two voters can do when one fails, and pass on the warnings of its status."""
+    """Tell the operator how a two-voter cluster behaves when one fails, and relay the status warnings."""
     status = (member or next(each.target.command for each in works if each.status))("status")
     if note := status.get("two_hosts"):
         rollout.say(status["name"], f"two hosts: {note}")
@@ -121,7 +122,7 @@ def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Seq
 
 
 def _greylist_alone(rollout: Rollout, founder: Work) -> None:
-    """Let the hosts of a new cluster of two greylist alone. If that fails, the status goes on naming the setting."""
+    """Set `on_unavailable=local` on a new two-host cluster. If this fails, the status keeps suggesting the setting."""
     try:
         founder.target.command("greylist", "settings", "on_unavailable=local", "--reason", "a new cluster of two hosts")
     except RaftclusterError as error:

@@ -1,6 +1,6 @@
-"""The installation method of the running program, and its removal at the end of a cluster.
+"""Detection of how the running raftcluster was installed, and its removal when the cluster is destroyed.
 
-Only an installation by a push is removed. A Debian package belongs to dpkg.
+Only installations made by a push are removed. A Debian package is left to dpkg.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ from raftcluster.internal.file_status import is_file
 
 PACKAGE_FILES: Final = Path("/var/lib/dpkg/info/raftcluster.list")
 SECONDS: Final = 330.0
-"""Longer than `uninstall` waits for a push that is in progress."""
+"""Timeout for the `uninstall` script. Longer than the script itself waits for a push in progress."""
 _PARTS: Final = {"unit": UNIT, "options": OPTIONS, "command": COMMAND, "log": LOG, "user": f"the user {USER}"}
-"""The parts outside the prefix, by their names in `before`."""
+"""Installed items outside the prefix, keyed by their names in the `before` file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Software:
-    """The origin of the program. Neither a prefix nor a package: it was installed in another way."""
+    """How raftcluster was installed. If neither `prefix` nor `package` is set, it was installed some other way."""
 
     prefix: Path | None = None
-    """The folder in which a push has installed it."""
+    """The directory in which a push installed raftcluster."""
     directory: str = ""
-    """The data directory for which it was pushed."""
+    """The data directory that the push was for."""
     made: Sequence[str] = ()
-    """The parts that did not exist before the push."""
+    """The items that the push created, as opposed to those that already existed."""
     package: bool = False
-    """It belongs to the Debian package."""
+    """Whether raftcluster was installed from the Debian package."""
 
     def is_for(self, directory: str | os.PathLike[str]) -> bool:
         return self.prefix is not None and os.path.realpath(self.directory) == os.path.realpath(directory)
 
 
 def here() -> Software:
-    """Return the running program."""
+    """Return how the running raftcluster was installed."""
     release = installed_from()
     return Software() if release is None else found(release)
 
 
 def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
-    """Return the program in the folder `release`."""
+    """Return how the release in the directory `release` was installed."""
     prefix = release.parent.parent
     if is_file(package_files) and str(release) in package_files.read_text().splitlines():
         return Software(package=True)
@@ -60,17 +60,17 @@ def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
 
 
 def prefix_for(directory: str | os.PathLike[str]) -> str:
-    """Return the prefix of the running program if it was pushed for the node in `directory`, else ""."""
+    """Return the installation prefix if the running raftcluster was pushed for the node in `directory`, else ""."""
     software = here()
     return str(software.prefix) if software.is_for(directory) else ""
 
 
 def remove(prefix: str) -> None:
-    """Run the script `uninstall`, which acts only if the node's marker asks for it. Only root may call this.
+    """Run the `uninstall` script, which acts only if the node left a marker requesting it. Requires root.
 
     Raises:
-        Refusal: The script cannot be started, or has failed.
-        Unavailable: The script did not end in time.
+        Refusal: The script could not be started, or failed.
+        Unavailable: The script timed out.
     """
     result = run([f"{prefix}/uninstall", "destroyed"], "", SECONDS)
     if result.status != 0:
@@ -82,7 +82,7 @@ def remove(prefix: str) -> None:
 
 
 def steps(software: Software, directory: str | os.PathLike[str], keep: bool) -> list[str]:
-    """Describe what destroying the node in `directory` does to the program."""
+    """Describe what destroying the node in `directory` does to the installed software."""
     if software.package:
         return [
             "leave the program: it is the Debian package raftcluster, which dpkg removes (apt-get purge raftcluster)"

@@ -1,16 +1,16 @@
-"""The files that an installation writes to a host: the systemd unit and two scripts.
+"""The layout of an installation on a host, and its generated files: the systemd unit and two scripts.
 
-PREFIX/releases/ID/SHA256SUMS, wheels/   the artefact; ID is the beginning of its hash
-PREFIX/releases/ID/venv/                 installed from it; `installed` beside it when complete
+PREFIX/releases/ID/SHA256SUMS, wheels/   the artifact; ID is a prefix of its hash
+PREFIX/releases/ID/venv/                 installed from the artifact; `installed` appears next to it when complete
 PREFIX/current -> releases/ID            the active release: upgrades and rollbacks replace this link
 PREFIX/bin -> current/venv/bin
 PREFIX/supervise                         runs the node under a supervisor other than systemd, as root
 PREFIX/uninstall                         removes the installation
-PREFIX/before                            the parts of it that did not exist before the first push
+PREFIX/before                            lists the items that did not exist before the first push
 PREFIX/directory                         the node's data directory
 
-A destroyed node asks for the removal by a marker in its data directory. Root runs `uninstall`, which reads the marker
-and no other file of the node's user. So that user can request this removal, and nothing else.
+A destroyed node requests removal by leaving a marker in its data directory. Root runs `uninstall`, which reads the
+marker but no other file owned by the node's user. That user can therefore request this removal and nothing else.
 """
 
 from __future__ import annotations
@@ -26,37 +26,37 @@ from raftcluster.internal.volumes import SYSTEM_NAMES
 
 PREFIX: Final = "/opt/raftcluster"
 FILES: Final = "/var/lib/raftcluster-files"
-"""The folder of `serve --files`. It has one name on all hosts, so that they can have one main.cf."""
+"""The directory for `serve --files`. It is the same on all hosts, so that they can share one main.cf."""
 MARKS: Final = "/var/lib/raftcluster-marks"
-"""The folder of `serve --marks`. It does not follow the data directory, so that it is not on the same volume."""
+"""The directory for `serve --marks`. Independent of the data directory, to keep it off the same volume."""
 USER: Final = "raftcluster"
 UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
-"""Sets the variables of `serve`, and its options in RAFTCLUSTER_OPTIONS."""
+"""The environment file for `serve`. Command-line options go in its RAFTCLUSTER_OPTIONS variable."""
 COMMAND: Final = "/usr/local/bin/raftcluster"
 _OURS: Final = "# Written by raftcluster push; what is changed here is lost at the next one."
 KEEP_FILES: Final = read_script("keep_files.sh", FILES=FILES).rstrip()
-"""This step is part of each removal of the program.
+"""Shell fragment that preserves the shared tables whenever raftcluster is uninstalled.
 
-Postfix defers all mail while a table is missing, so only an empty folder is deleted. The tables are given to root,
-because a later user may get the id of the node's user.
+Postfix defers all mail while a table is missing, so the directory is deleted only if empty. The tables are chowned to
+root, because the uid of the node's user may be reused later.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class HostPaths:
-    """Where a host has the program and the data directory."""
+    """The installation prefix and data directory on a host."""
 
     prefix: str = PREFIX
     directory: str = DIRECTORY
 
     @property
     def program(self) -> str:
-        """The command of the active release."""
+        """The path of the active release's `raftcluster` command."""
         return f"{self.prefix}/bin/raftcluster"
 
     def files(self) -> dict[str, str]:
-        """Return the contents of "unit", "supervise" and "uninstall"."""
+        """Return the contents of the generated files, keyed by "unit", "supervise" and "uninstall"."""
         values = {
             "OURS": _OURS,
             "PREFIX": self.prefix,
@@ -80,18 +80,18 @@ class HostPaths:
 
     @property
     def digest(self) -> str:
-        """The digest of the files' contents."""
+        """The SHA-256 of the generated files' contents."""
         return hashlib.sha256("\0".join(self.files().values()).encode()).hexdigest()
 
 
 def unit(program: str, directory: str, origin: str, end: str = "") -> str:
-    """Return the systemd unit of a node.
+    """Return the systemd unit for a node.
 
-    `origin` is a comment that becomes its first line. Root runs the command `end` each time the node has ended.
+    `origin` is a comment for the unit's first line. The command `end` is run as root each time the node exits.
 
-    The node's user has one capability, CAP_NET_ADMIN, for its nftables table. `ProtectSystem` is not `strict`, because
-    the operator chooses the folders of sockets, backups and exported logs, and an alarm command may write to the mail
-    queue.
+    The node's user has a single capability, CAP_NET_ADMIN, for its nftables table. `ProtectSystem` is not `strict`,
+    because the operator chooses the directories for sockets, backups and exported logs, and an alarm command may write
+    to the mail queue.
     """
     after = f"ExecStopPost=-+{end}\n" if end else ""
     return f"""{origin}

@@ -1,4 +1,4 @@
-"""Gives a new voter the quarantine that the members run. Without it, the host would keep no copy of held mail."""
+"""Quarantine options that a new voter inherits from the members. Without them, it would keep no copy of held mail."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from raftcluster.hosts.installation.paths import OPTIONS
 from raftcluster.hosts.installation.rollout import Rollout, Work
 
 _PLAIN_WORDS: Final = re.compile(r"[A-Za-z0-9:.\[\] -]+")
-"""The options are read by a shell on the new host, so they must have no character that it acts on."""
+"""Characters allowed in the options. A shell on the new host reads them, so metacharacters are excluded."""
 
 
 def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
-    """Return the options of `serve` for a quarantine like that of these members, or "" unless all voters have one."""
+    """Return `serve` options that match these members' quarantine, or "" unless all voters run one."""
     quarantines = [status.get("quarantine") for status in statuses if status["role"] != "observer"]
     if not quarantines or not all(quarantines):
         return ""
@@ -24,7 +24,7 @@ def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
 
 
 def report_quarantine(rollout: Rollout, works: Sequence[Work]) -> None:
-    """Say of each host that was to get the members' quarantine whether it runs it."""
+    """Report whether each host that should have inherited the members' quarantine is running it."""
     for work in works:
         if not work.options or not work.status:
             continue

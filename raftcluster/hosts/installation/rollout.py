@@ -1,11 +1,11 @@
-"""`Rollout` installs an artefact on several hosts concurrently, and makes them nodes.
+"""`Rollout`, which installs an artifact on several hosts concurrently and turns them into nodes.
 
-Nothing records the progress of a push. Each push compares the hosts with the wanted state and runs the missing steps
-(`plan`), so it completes an interrupted one.
+The progress of a push is not recorded anywhere. Each push compares the hosts with the desired state and runs the
+missing steps (see `plan`), so it also completes an interrupted push.
 
-A host that fails does not affect the others, and the changes to it are undone. A first push then leaves nothing, and a
-later one leaves the previous release active. Once a host has asked to join, nothing is undone, because a member may
-know it already. The next push completes the join.
+A failure on one host does not affect the others, and the changes to the failed host are rolled back: a first push
+leaves nothing behind, and a later one leaves the previous release active. Once a host has asked to join, nothing is
+rolled back, because a member may already know about it. The next push completes the join.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WORKERS: Final = 16
 
 
 class InstallStep(StrEnum):
-    """The steps in their order."""
+    """The installation steps, in order."""
 
     COPY = "copy"
     INSTALL = "install"
@@ -45,11 +45,10 @@ _PREPARATION: Final = (InstallStep.COPY, InstallStep.INSTALL, InstallStep.ARRANG
 def plan(
     found: InstalledState, artefact: Artefact, place: HostPaths, *, enter: bool, upgrade: bool, host: str
 ) -> list[InstallStep]:
-    """Return the missing steps.
+    """Return the steps still needed on a host. Has no side effects.
 
-    With `enter` the host becomes a node; with `upgrade` a node of another release is restarted.
-
-    Raises `Refusal` for a node of another release without `upgrade`. This has no side effects.
+    If `enter` is true, the host should become a node. If `upgrade` is true, a node running a different release is
+    restarted; otherwise such a node raises `Refusal`.
     """
     runs = found.running == f"{place.prefix}/releases/{artefact.id}/venv/bin/python"
     if found.node and not upgrade and (found.current != artefact.id or (found.running and not runs)):
@@ -73,31 +72,31 @@ def plan(
 
 @dataclass(frozen=True, slots=True)
 class Enrolment:
-    """The command by which a host becomes a node."""
+    """The command that turns a host into a node, and its join token, if any."""
 
     words: Sequence[str]
-    """Arguments of `raftcluster`: init or join."""
+    """The arguments for `raftcluster`: an `init` or `join` command."""
     token: str = field(default="", repr=False)
 
 
 @dataclass(slots=True)
 class Work:
-    """The progress of one host. Only one thread at a time may use it."""
+    """The installation progress of one host. Not thread-safe."""
 
     target: TargetHost
     enter: bool = False
-    """The host shall become a node."""
+    """Whether the host should become a node."""
     is_observer: bool = False
-    """If the host joins, it shall never vote."""
+    """Whether the host should join as an observer."""
     options: str = ""
-    """The options of `serve` that this host gets beside those of the `Rollout`."""
+    """`serve` options for this host, in addition to `Rollout.options`."""
     done: list[InstallStep] = field(default_factory=list)
     left: list[InstallStep] = field(default_factory=list)
     found: InstalledState = field(default_factory=InstalledState)
     error: RaftclusterError | None = None
     undone: bool = False
     status: dict[str, Any] = field(default_factory=dict)
-    """The last status of its node."""
+    """The latest status of the host's node."""
 
     @property
     def name(self) -> str:
@@ -105,22 +104,25 @@ class Work:
 
     @property
     def member_name(self) -> str:
-        """The name of the host in the cluster. That of an earlier member may differ from the one that was typed."""
+        """The host's name in the cluster. For an existing member, it may differ from the name the operator typed."""
         return str(self.status.get("name", self.name))
 
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """One artefact for several hosts. Errors are in `Work.error`, and end the work on that host."""
+    """The installation of one artifact on several hosts.
+
+    An error stops the work on the affected host, and is stored in its `Work.error`.
+    """
 
     artefact: Artefact
     options: str
-    """Hosts that have no options of `serve` yet get these."""
+    """`serve` options for hosts that do not have any yet."""
     say: Callable[[str, str], None]
-    """Called with a host and what was done there. Any thread may use it."""
+    """Progress callback. Receives a host name and a message, and may be called from any thread."""
 
     def look(self, works: Sequence[Work], *, upgrade: bool = False) -> None:
-        """Find the missing steps of each host. Changes nothing there."""
+        """Determine the missing steps for each host, without modifying the hosts."""
 
         def look(work: Work) -> None:
             target = work.target
@@ -133,12 +135,12 @@ class Rollout:
         self._each(works, look)
 
     def prepare(self, works: Sequence[Work], *, switch: bool = True) -> None:
-        """Install the program; without `switch` the previous release stays active."""
+        """Install the artifact on each host. If `switch` is false, the previous release stays active."""
         steps = _PREPARATION if switch else _PREPARATION[:-1]
         self._each(works, lambda work: self.run_steps(work, steps))
 
     def finish(self, works: Sequence[Work], entry: Callable[[Work], Enrolment] | None = None) -> None:
-        """Start each node; a host that is none becomes one by its `entry`."""
+        """Start and verify each node. A host that is not a node yet first runs the enrollment that `entry` returns."""
 
         def finish(work: Work) -> None:
             if InstallStep.ENTER in work.left:
@@ -157,7 +159,7 @@ class Rollout:
         self.say(work.name, step)
 
     def run_steps(self, work: Work, steps: Sequence[InstallStep]) -> None:
-        """Run those of the `steps` that are missing. Raises the error of the host."""
+        """Run those of `steps` that the host still needs. Errors propagate to the caller."""
         for step in [each for each in work.left if each in steps]:
             match step:
                 case InstallStep.COPY:
@@ -205,7 +207,7 @@ class Rollout:
 
 
 def failed(works: Sequence[Work]) -> PushFailed | None:
-    """Return the error to raise if a host has failed."""
+    """Return an error naming the failed hosts, or None if none failed."""
     names = ", ".join(each.name for each in works if each.error is not None)
     if not names:
         return None

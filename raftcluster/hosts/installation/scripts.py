@@ -1,11 +1,11 @@
-"""The shell scripts of the installation steps, as they are sent. Their files in `hosts/scripts/` say what each does.
+"""The shell scripts for the installation steps, ready to send. Each is documented in its file in `hosts/scripts/`.
 
-Each runs as root, after `HEAD`. Its first three arguments are PREFIX, DIRECTORY and the id of the release. No argument
-is secret.
+Each script runs as root, with `HEAD` prepended. Its first three arguments are PREFIX, DIRECTORY and the release id. No
+argument is secret.
 
-Each script can be interrupted anywhere and repeated, because the files and folders that other steps need get their
-names only when they are complete. Scripts that change something hold a lock, because a step of an interrupted push may
-still run.
+A script can be interrupted at any point and re-run, because the files and directories that other steps depend on get
+their final names only when complete. Scripts that modify the host hold a lock, because a step from an interrupted push
+may still be running.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftcluster.hosts.remote.facts import PIP_WHEELS
 from raftcluster.hosts.script_files import read_script
 
 READINESS: Final = "raftcluster/server/supervisor.py"
-"""A file of the releases that tell systemd when they are ready."""
+"""A file whose presence shows that a release notifies systemd when it is ready."""
 
 HEAD: Final = read_script(
     "head.sh", COMMAND=COMMAND, LOG=LOG, OPTIONS=OPTIONS, READINESS=READINESS, UNIT=UNIT, USER=USER

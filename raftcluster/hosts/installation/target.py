@@ -1,4 +1,4 @@
-"""`TargetHost`: a host on which the program is installed. Each method runs one script there as root."""
+"""`TargetHost`, the interface to a host being installed. Each operation runs one script there as root."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ LOOK_SECONDS: Final = 30.0
 COMMAND_SECONDS: Final = 60.0
 ENTER_SECONDS: Final = 180.0
 ATTEMPTS: Final = 60
-"""Queries of a node's status, with pauses of 0.3 s, until it has a leader."""
+"""Maximum number of status polls, 0.3 s apart, while waiting for a node to have a leader."""
 COMMAND: Final = 'program=$1; shift; [ -x "$program" ] || program=raftcluster; exec "$program" "$@"'
-"""Uses the program in PATH if it was installed in another way."""
+"""Shell snippet that runs the pushed `raftcluster`, or the one in PATH if it was installed some other way."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +32,12 @@ class InstalledState:
     """The state of an installation, as `scripts.LOOK` prints it."""
 
     begun: bool = False
-    """A push has been there before."""
+    """Whether an earlier push has touched this host."""
     copied: str = ""
-    """The hash of this artefact's release; empty if it is missing."""
+    """The hash of the host's copy of this artifact, or "" if it is missing."""
     installed: bool = False
     arranged: str = ""
-    """The digest of the written files."""
+    """The digest of the generated files on the host (see `HostPaths.digest`)."""
     current: str = ""
     """The id of the active release."""
     node: bool = False
@@ -45,9 +45,9 @@ class InstalledState:
     """The interpreter of the running node."""
     systemd: bool = False
     foreign: str = ""
-    """A unit of the same name that no push has written."""
+    """A systemd unit with our unit's name that was not written by a push."""
     joining: str = ""
-    """The node id of an interrupted join: the cluster may have a member of that id, which can never run."""
+    """The node id from an interrupted join. The cluster may have a member with this id, which can never run."""
 
     @classmethod
     def parse(cls, text: str) -> InstalledState:
@@ -58,7 +58,10 @@ class InstalledState:
 
 @dataclass(frozen=True, slots=True)
 class TargetHost:
-    """One host. Raises `PushFailed` if a script fails, and as `Shell.run`. Only one thread at a time may use it."""
+    """A host to install on. Not thread-safe.
+
+    Methods raise `PushFailed` if a script fails, and propagate errors from `Shell.run`.
+    """
 
     name: str
     shell: Shell
@@ -66,7 +69,7 @@ class TargetHost:
     place: HostPaths
 
     def check(self, artefact: Artefact) -> str:
-        """Return the interpreter to use. Raises `Refusal` or `MissingPrivilege` if the artefact cannot be installed."""
+        """Return the Python to install with. Raises `Refusal` or `MissingPrivilege` if installation is impossible."""
         if not self.facts.root:
             raise MissingPrivilege(
                 f"{self.facts.user} is not root on {self.name}, and sudo asks for a password",
@@ -108,7 +111,7 @@ class TargetHost:
         self._run(scripts.INSTALL, artefact.id, [self.check(artefact)])
 
     def arrange(self, artefact: Artefact, options: str) -> None:
-        """Write the user, the directory and the files. `options` are for `serve`, unless the host has some already."""
+        """Create the user, data directory and generated files. Set the `serve` `options` unless the host has some."""
         self._run(scripts.ARRANGE, artefact.id, [self.place.digest, *self.place.files().values(), options])
 
     def switch(self, release: str) -> None:
@@ -122,7 +125,7 @@ class TargetHost:
         self._run(scripts.START, release)
 
     def status(self, release: str) -> dict[str, Any]:
-        """Wait until the node runs the release and has a leader; return its status."""
+        """Wait until the node is running `release` and has a leader, then return its status."""
         return dict(self._from_json(self._run(scripts.STATUS, release, [str(ATTEMPTS)])))
 
     def undo(self) -> None:
@@ -130,7 +133,7 @@ class TargetHost:
         self._run_as_root(["sh", "-c", self.place.files()["uninstall"], "sh"])
 
     def command(self, *words: str) -> Any:
-        """Return the result of `raftcluster ... --json`. Raises the node's error as `PushFailed`."""
+        """Run `raftcluster WORDS... --json` on the host and return the result. Errors are raised as `PushFailed`."""
         words = (self.place.program, "-C", self.place.directory, *words, "--json")
         return self._from_json(self._run_as_root(["sh", "-c", COMMAND, "sh", *words], seconds=COMMAND_SECONDS))
 
@@ -156,7 +159,7 @@ class TargetHost:
 
 
 def packed(artefact: Artefact) -> str:
-    """Return the artefact as a tar file in base64, because a shell passes text only."""
+    """Return the artifact as a base64-encoded tar file, because `Shell` only carries text."""
     files = {SUMS: artefact.sums.encode()}
     files |= {f"{WHEELS}/{each.name}": artefact.file(each).read_bytes() for each in artefact.wheels}
     memory = io.BytesIO()

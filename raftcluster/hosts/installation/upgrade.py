@@ -1,9 +1,9 @@
-"""`roll` upgrades a cluster node by node, and the leader last.
+"""Rolling upgrades: one node at a time, with the leader last.
 
-The new release is on every host before the first node stops. A leader hands over before it stops. The next node waits
-until the leader reports that all members are linked and up to date. Observers go first, and those that are not being
-upgraded are not waited for. If a node does not come back, it gets its previous release again, and the others stay as
-they are. Neighbouring releases work together, so a cluster may keep running with both.
+The new release is installed on every host before the first node stops. A leader transfers leadership before it stops.
+The next node waits until the leader reports that all members are connected and up to date. Observers go first, and we
+do not wait for observers that are not being upgraded. If a node does not come back, it is rolled back to its previous
+release, and the others are left as they are. Adjacent releases are compatible, so a cluster may keep running with both.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftcluster.hosts.installation.catch_up_deadline import TRAILS, CatchUpDead
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
 
 READY_SECONDS: Final = 90.0
-"""A node may take this long to link with all others, and may make no progress for this long while it catches up."""
+"""Timeout for a node to connect to all others, and for a node that is catching up to make progress."""
 PAUSE_SECONDS: Final = 0.5
 
 Statuses = Mapping[str, Mapping[str, Any]]
@@ -25,10 +25,10 @@ Statuses = Mapping[str, Mapping[str, Any]]
 
 
 def roll(rollout: Rollout, works: Sequence[Work]) -> None:
-    """Start the new release on each node of `works`. Their hosts must be prepared up to the switch.
+    """Start the new release on each node in `works`. The hosts must have completed all steps before `SWITCH`.
 
-    The first error ends the upgrade, and is stored in `Work.error`. Any thread may call this, and it waits until the
-    upgrade has ended.
+    The first error stops the upgrade, and is stored in `Work.error`. May be called from any thread, and blocks until
+    the upgrade is over.
     """
     left = [each for each in works if each.error is None and InstallStep.START in each.left]
     while left:
@@ -49,7 +49,7 @@ def roll(rollout: Rollout, works: Sequence[Work]) -> None:
 
 
 def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
-    """Raises `PushFailed`, with the reason of `unready`, after `READY_SECONDS` without progress."""
+    """Wait until the next node may stop. Raises `PushFailed` with the reason after `READY_SECONDS` without progress."""
     deadline = CatchUpDeadline(READY_SECONDS, rollout.say)
     while True:
         statuses: dict[str, dict[str, Any]] = {}
@@ -78,7 +78,7 @@ def unready(statuses: Statuses) -> str:
         leaders = {row["name"] for each in statuses.values() for row in each["members"] if row["id"] == each["leader"]}
         if len(leaders) != 1 or judges:
             return f"the nodes do not agree who leads: {', '.join(sorted(leaders)) or 'none'}"
-        judges = list(statuses.values())  # the leader is a member on another host: these nodes' own links have to do
+        judges = list(statuses.values())  # the leader is not among these hosts, so rely on their own links
     upgraded = {each["name"] for each in statuses.values()}
     for status in judges:
         for row in status["members"]:
@@ -104,7 +104,7 @@ def _upgrade(rollout: Rollout, work: Work, status: Mapping[str, Any]) -> None:
 
 
 def _roll_back(rollout: Rollout, work: Work) -> None:
-    """Run the previous release again."""
+    """Switch the host back to its previous release and start that."""
     previous = work.found.current
     if InstallStep.SWITCH not in work.done or not previous:
         return

@@ -1,1 +1,1 @@
-"""Checks hosts before an installation."""
+"""Preflight checks, which run on hosts before an installation."""

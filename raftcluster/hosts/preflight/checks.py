@@ -1,8 +1,8 @@
-"""`examine` finds everything that keeps hosts from becoming nodes, and a command that mends each failed check.
+"""The preflight checks, which find what prevents hosts from becoming nodes and suggest a command to fix each failure.
 
-It changes nothing on any host. While the ports are tested, each host listens at its own. A check that cannot be made is
-`UNKNOWN`, never `PASSED`. nft does not show the rules of iptables-legacy, so the firewall check misses them, but the
-port tests find them.
+The checks do not modify any host, although each host listens on its cluster port during the port tests. A check that
+cannot be performed is `UNKNOWN`, never `PASSED`. nft does not show iptables-legacy rules, so the firewall check misses
+them, but the port tests catch them.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ from raftcluster.internal.threads import ThreadPool
 from raftcluster.transport import sockets
 
 FREE_BYTES: Final = 2 * limits.GIB
-"""The minimum for the software (some 150 MiB), the log, the tables of a million triplets and a snapshot."""
+"""Minimum free disk space: enough for the software (about 150 MiB), the log, a million triplets and a snapshot."""
 SHARED: Final = frozenset({"nfs", "nfs4", "cifs", "smb", "smb2", "fuse", "fuseblk", "9p", "v9fs", "afs", "ceph"})
-"""File systems on which LMDB's locks or syncs do not hold."""
+"""File systems on which LMDB's locking or syncing is unreliable."""
 MEMORY: Final = frozenset({"tmpfs", "ramfs"})
 _INSTALL: Final = {
     **dict.fromkeys(("apt-get", "dnf", "zypper"), "install -y"),
     "pacman": "-S --noconfirm",
     "apk": "add",
 }
-"""Maps each package manager to the arguments that stand before the packages."""
+"""The arguments that precede the package names, by package manager."""
 _UNREACHED: Final = {
     Reach.ANOTHER: "another host answers",
     Reach.REFUSED: "refused",
@@ -51,7 +51,7 @@ _UNREACHED: Final = {
 
 
 class Check(StrEnum):
-    """The checks, in the order of the report. Each needs those before it."""
+    """The preflight checks, in report order. Each depends on those before it."""
 
     RESOLVES = "name resolves"
     SSH = "SSH reachable"
@@ -69,26 +69,26 @@ class Check(StrEnum):
 
 
 class Outcome(StrEnum):
-    """The outcome of one check at one host."""
+    """The outcome of one check on one host."""
 
     PASSED = "passed"
     FAILED = "failed"
     UNKNOWN = "unknown"
-    """The check could not be made. The reason is in its text, or is a failed check of its own."""
+    """The check could not be performed. The reason is in its message, or appears as another failed check."""
 
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """The result of one check at one host."""
+    """The result of one check on one host."""
 
     host: str
     check: Check
     outcome: Outcome
     said: str
     remedy: str = ""
-    """A command that mends the fault. It is set only if the check has failed, or may have.
+    """A command that fixes the problem. Set only if the check failed or may have failed.
 
-    It is meant for a root shell on that host, unless it names another place.
+    Run it in a root shell on that host, unless it says otherwise.
     """
 
 
@@ -101,12 +101,12 @@ class Report:
 
     @property
     def failed(self) -> tuple[CheckResult, ...]:
-        """The rows of the checks that have failed. A check that could not be made is not among them."""
+        """The rows of the failed checks, excluding checks that could not be performed."""
         return tuple(each for each in self.rows if each.outcome is Outcome.FAILED)
 
     @property
     def error(self) -> ChecksFailed | None:
-        """The error that names the hosts at which checks have failed, or None if no check has failed."""
+        """An error naming the hosts that failed checks, or None if no check failed."""
         if not self.failed:
             return None
         names = ", ".join(dict.fromkeys(each.host for each in self.failed))
@@ -117,7 +117,7 @@ class Report:
         )
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the rows and the error as plain values that can be written as JSON."""
+        """Return the rows and the error as a JSON-serializable dict."""
         error = self.error
         return {"rows": [asdict(each) for each in self.rows], "error": None if error is None else error.as_dict()}
 
@@ -142,7 +142,7 @@ def examine(
     own = {each.name: list(host_findings(each, directory, checked)) for each in checked.hosts}
     opening = {}
     for name, findings in own.items():
-        # One command of ufw opens the port for IPv4 and IPv6, which have a finding each.
+        # IPv4 and IPv6 each have a finding, but a single ufw command opens the port for both.
         remedies = dict.fromkeys(remedy for check, (_, _, remedy) in findings if check is Check.FIREWALL and remedy)
         opening[name] = " && ".join(remedies)
     known = {each.name: each.candidate for each in checked.hosts}
@@ -176,7 +176,7 @@ def _presented_keys(host: CheckedHost, login: Login) -> str:
 
 
 def access_findings(host: CheckedHost, login: Login, keys: str = "") -> tuple[Finding, Finding, Finding]:
-    """Name resolution, SSH, account. `keys` are the fingerprints that the host shows."""
+    """Return the findings for name resolution, SSH and the account. `keys` are the host's key fingerprints."""
     candidate = host.candidate
     failure = host.failure
     kind = failure.failure if isinstance(failure, SshFailed) else None
@@ -303,7 +303,7 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
         return [_unknown("only root may list the rules")]
     try:
         found = obstacles(facts.ruleset, port)
-    except (LookupError, TypeError, ValueError, AttributeError, StopIteration):  # the listing is another host's
+    except (LookupError, TypeError, ValueError, AttributeError, StopIteration):  # the listing is remote input
         return [_unknown("its rules are listed in an unknown format")]
     found = [each for each in found if not is_node_table(each.table)]  # The node keeps or removes it.
     blocked = [
@@ -326,7 +326,7 @@ def _install(facts: HostFacts, packages: str) -> str:
 def _port_hosts(
     hosts: Sequence[CheckedHost], shell: Callable[[Candidate], Shell], here: HostFacts | None, port: int
 ) -> list[PortHost]:
-    """Return the hosts that have a Python, and this host."""
+    """Return the participants in the port tests: the hosts that have Python, plus the local host."""
     able = [(each.name, each.candidate, python) for each in hosts if (python := _any_python(each.facts))]
     own = here.host if here is not None else platform.node()
     names = [name for name, _, _ in able]
@@ -361,9 +361,9 @@ def _any_python(facts: HostFacts | None) -> str:
 def _port_findings(
     host: CheckedHost, ports: PortResults, known: Mapping[str, Candidate], opening: Mapping[str, str]
 ) -> tuple[Finding, Finding]:
-    """Return the findings about connections to the host and from it.
+    """Return the findings for the host's inbound and outbound connections.
 
-    `opening` has the commands that open the port of each blocked host.
+    `opening` maps each blocked host to the commands that open its port.
     """
     name = host.name
     port = host.candidate.port

@@ -1,11 +1,11 @@
-"""Tests the ports: each host listens at the cluster's port for a moment, and all others connect to it.
+"""Port tests: each host briefly listens on the cluster port, and all others connect to it.
 
-An accepted connection proves little, because the address may be another host's. So each listener sends a random token
-that it was given, and the caller compares it. If a node or another program has the port, nothing else can listen there,
-and an accepted connection has to suffice.
+An accepted connection proves little, because the address may belong to a different host. Each listener therefore sends
+a random token that it was given, and the caller verifies it. If a node or another program already holds the port, we
+cannot listen there, and an accepted connection has to suffice.
 
-The scripts need only Python's standard library. A listener ends when its standard input does, so none is left behind if
-this host fails.
+The scripts need only the Python standard library. A listener exits when its standard input closes, so none is left
+behind if this host fails.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftcluster.internal.threads import ThreadPool
 
 CONNECT_SECONDS: Final = 3.0
 START_SECONDS: Final = 20.0
-"""For a login and the start of an interpreter."""
+"""Timeout for logging in and starting an interpreter."""
 WORKERS: Final = 16
 LISTEN: Final = """
 import socket, sys, threading
@@ -82,16 +82,16 @@ print(json.dumps(found), flush=True)
 
 @dataclass(frozen=True, slots=True)
 class PortHost:
-    """A host that takes part in the tests."""
+    """A host that takes part in the port tests."""
 
     name: str
     shell: Shell
     python: str
     port: int
     addresses: Mapping[str, str]
-    """By the name of the caller: the name or address to which it connects."""
+    """The name or address that each caller uses to reach this host, by caller name."""
     closed: str = ""
-    """The reason why no host shall connect to it, if there is one."""
+    """If set, the reason why other hosts should not try to connect to this one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,19 +99,19 @@ class PortResults:
     """The results of `connect_all`."""
 
     reached: dict[tuple[str, str], Reach]
-    """Maps each pair of a calling and a called host to the result of the connection."""
+    """The connection result for each (source host, destination host) pair."""
     errors: dict[str, str]
-    """By host: the reason why it could not listen or connect."""
+    """The reason why a host could not listen or connect, by host name."""
     taken: frozenset[str]
-    """Hosts where a program has the port already."""
+    """Hosts on which the port is already in use."""
     closed: dict[str, str]
-    """By host: the reason why none connected to it."""
+    """The reason why no connection to a host was attempted, by host name."""
 
 
 def connect_all(hosts: Sequence[PortHost]) -> PortResults:
-    """Connect every host to every other.
+    """Test the connection from every host to every other.
 
-    All listeners have ended when it returns. It blocks the calling thread for some seconds.
+    Blocks for several seconds. All listeners have exited by the time it returns.
     """
     tokens = {each.name: secrets.token_hex(16) for each in hosts if not each.closed}
     reached: dict[tuple[str, str], Reach] = {}
@@ -141,7 +141,7 @@ def connect_all(hosts: Sequence[PortHost]) -> PortResults:
 
 
 def _listen(host: PortHost, token: str, listeners: list[RunningCommand]) -> str:
-    """Return "listening", "taken ..." or an error."""
+    """Start a listener on `host`, and return "listening", "taken ..." or an error message."""
     try:
         running = host.shell.start([host.python, "-c", LISTEN, str(host.port), token])
         listeners.append(running)
@@ -151,7 +151,7 @@ def _listen(host: PortHost, token: str, listeners: list[RunningCommand]) -> str:
 
 
 def _connect(caller: PortHost, targets: Sequence[PortHost], tokens: Mapping[str, str]) -> tuple[dict[str, Reach], str]:
-    """Return the results by host, and an error or ""."""
+    """Connect from `caller` to each target. Return the results by target name, and an error message or ""."""
     wanted = [
         [each.name, each.addresses[caller.name], each.port, tokens[each.name]]
         for each in targets

@@ -1,1 +1,1 @@
-"""Runs commands on other hosts through ssh."""
+"""Remote command execution over ssh."""

@@ -1,9 +1,9 @@
-"""`CommandEnvelope` passes a command through any login shell, and finds its output among greetings. It does no I/O.
+"""`CommandEnvelope`, which passes a command through any login shell and separates its output from banners. No I/O.
 
-sshd hands a command to the account's login shell, and csh, fish and sh quote differently. So the login shell always
-gets `OPENER`, which all of them read alike, and the command follows as the first line of standard input. `sh -s` would
-not do, because it reads ahead into the command's own input. Start-up files and exit traps may print anything, so the
-command's output stands between two marks.
+sshd hands a command to the account's login shell, and csh, fish and sh have different quoting rules. We therefore
+always send `OPENER`, which all of them parse the same way, and send the command as the first line of standard input.
+`sh -s` would not work, because it reads ahead into the command's own input. Startup files and exit traps may print
+anything, so the command's output is enclosed in two markers.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ OPENER: Final = """sh -c 'IFS= read -r line && eval "$line"'"""
 
 @dataclass(frozen=True, slots=True)
 class CommandEnvelope:
-    """Wraps one command, so that its result can be found in the output of a login."""
+    """A wrapper around one command that lets us extract its result from the output of a login session."""
 
     command: Sequence[str]
     mark: str
-    """A word of letters and digits that no output contains."""
+    """An alphanumeric marker that must not occur in any output."""
 
     @property
     def line(self) -> str:
-        """The input of `OPENER`."""
+        """The line to send to the standard input of `OPENER`."""
         words = shlex.join(self.command).replace("\n", """'"$nl"'""")
         marks = f"echo {self.mark}; echo {self.mark} >&2"
         return f"nl=$(echo; echo .); nl=${{nl%.}}; {marks}; (exec {words}); code=$?; {marks}; exit $code\n"
@@ -37,7 +37,7 @@ class CommandEnvelope:
         return f"{self.mark}\n" in session.out
 
     def result(self, session: CommandResult) -> CommandResult | None:
-        """Return the command's part of the output of a session, or None if the command did not reach its end."""
+        """Extract the command's result from the session's output, or return None if the command did not finish."""
         out = session.out.split(f"{self.mark}\n")
         err = session.err.split(f"{self.mark}\n")
         if len(out) != 3:

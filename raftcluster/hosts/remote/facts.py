@@ -1,11 +1,11 @@
-"""`query` runs one shell script on a host, and returns the facts that the host reports about itself.
+"""Fact gathering: `query` runs one shell script on a host and returns what the host reports about itself.
 
-The script needs only a POSIX shell, writes nothing and prints no secrets. Of a keytab it reads only the realm. In its
-output `= name` begins a value, whose lines follow with a tab before each. Values that the host cannot tell are missing.
+The script needs only a POSIX shell, writes nothing and prints no secrets. It reads only the realm from a keytab. In its
+output, a line `= name` starts a value, whose lines follow, each indented by a tab. Values that the host cannot
+determine are omitted.
 
-The trust realm of a host is the Kerberos realm in which it is enrolled. That is the realm that `realm list` shows, or
-else that of the keytab's first entry. A host that is enrolled in none is `standalone`. The suffix of a host name proves
-nothing.
+A host's trust realm is the Kerberos realm in which it is enrolled: the realm shown by `realm list`, or else that of the
+first keytab entry. A host that is not enrolled is `standalone`. The domain in a host name proves nothing.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from raftcluster.hosts.script_files import read_script
 
 STANDALONE: Final = "standalone"
 UNREADABLE: Final = "unreadable"
-"""The script's text for a keytab that only root can read."""
+"""What the script prints for a keytab that only root can read."""
 GREETING: Final = "raftcluster-probe 1"
 PYTHON: Final = (3, 11)
-"""The oldest supported version."""
+"""The oldest supported Python version."""
 PIP_WHEELS: Final = """import glob, os, sysconfig
 bundled = os.path.join(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
 folders = [bundled, "/usr/share/python-wheels", sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled]
 wheels = [each for folder in folders for each in sorted(glob.glob(folder + "/pip-*.whl"))]
 """
-"""This Python code lists the `wheels` of pip that come with an interpreter, the best one last.
+"""Python code that sets `wheels` to the pip wheels shipped with an interpreter, with the preferred one last.
 
-Distributions keep these wheels in folders of their own.
+Distributions keep these wheels in their own directories.
 """
 _BEGIN: Final = read_script("facts_head.sh")
 _HOST: Final = read_script("facts_host.sh")
@@ -53,7 +53,7 @@ class Python:
     path: str
     version: tuple[int, int, int]
     lacks: tuple[str, ...]
-    """The missing ones of the modules `venv` and `ensurepip`, else `pip` if its wheel is missing."""
+    """Whichever of the modules `venv` and `ensurepip` are missing, or else `pip` if its wheel is missing."""
 
     @property
     def is_supported(self) -> bool:
@@ -62,60 +62,60 @@ class Python:
 
 @dataclass(frozen=True, slots=True)
 class HostFacts:
-    """The facts of one host. Unknown ones are None or empty."""
+    """The facts that a host reports about itself. Unknown values are None or empty."""
 
     greeting: str
     host: str
     user: str
     root: bool
-    """The account is root, or becomes it by sudo without a password."""
+    """Whether the account is root or has passwordless sudo."""
     sudo: str
-    """"free", "password" (sudo asks for one, or refuses) or empty: there is no sudo."""
+    """The state of sudo: "free" (passwordless), "password" (it asks for one or refuses), or "" (not installed)."""
     machine: str
     boot: str
     clock_off: tuple[float, float] | None
-    """The least and the greatest number of seconds by which its clock may be ahead of this host's."""
+    """Lower and upper bounds on how far the host's clock is ahead of ours, in seconds."""
     system: dict[str, str]
-    """These are the fields of /etc/os-release."""
+    """The fields of /etc/os-release."""
     systemd: bool
     commands: frozenset[str]
     pythons: tuple[Python, ...]
-    """Up to the first one that can be used: 3.11 or later, and complete."""
+    """The interpreters found, up to the first usable one (3.11 or later, with nothing missing)."""
     place: str
-    """The existing folder in which the data directory is or would be."""
+    """The data directory if it exists, otherwise its nearest existing ancestor."""
     free_bytes: int | None
     filesystem: str
     read_only: bool
     node: dict[str, Any] | None
-    """node.json in the data directory."""
+    """The contents of node.json in the data directory."""
     directory: str
-    """"yes": the data directory was begun; "unknown": this account may not read it; empty: there is none."""
+    """The data directory's state: "yes" (at least partly set up), "unknown" (unreadable) or "" (absent)."""
     version: str
     """The installed version of raftcluster."""
     realm: str | None
     unread: str
     """The reason why the realm is unknown."""
     ruleset: list[Any] | None
-    """This is the host's ruleset as nft lists it."""
+    """The host's firewall ruleset, as listed by nft."""
     lacks: tuple[str, ...] = ()
-    """The commands that an installation needs, and that are missing or only BusyBox's."""
+    """Commands needed for installation that are missing or provided only by BusyBox."""
 
     @property
     def identity(self) -> tuple[str, str, str]:
-        """Differs between a host and its clones, which have the same /etc/machine-id."""
+        """A key that identifies the host and distinguishes it from its clones, which share its /etc/machine-id."""
         return self.machine, self.boot, self.host
 
 
 def query(shell: Shell, directory: str) -> HostFacts:
-    """Run the script on the host of `shell`, where `directory` is the data directory. It blocks the calling thread.
+    """Gather the facts of the host behind `shell`, whose data directory is `directory`. Blocks until done.
 
-    Raises as `Shell.run`, and `Refusal` if the host does not run POSIX shell commands.
+    Raises `Refusal` if the host does not run POSIX shell commands, and propagates errors from `Shell.run`.
     """
     return _query(shell, f"DIR={shlex.quote(directory)}\n{SCRIPT}")
 
 
 def realm_of(shell: Shell) -> str:
-    """Return the host's trust realm. Raises as `query`, and `MissingPrivilege` if only root can tell."""
+    """Return the host's trust realm. Raises `MissingPrivilege` if that needs root, and the same errors as `query`."""
     facts = _query(shell, _BEGIN + _REALM)
     if facts.realm is None:
         raise MissingPrivilege(
@@ -140,9 +140,9 @@ def _query(shell: Shell, script: str) -> HostFacts:
 
 
 def parse(text: str, began: float, ended: float) -> HostFacts | None:
-    """Return the facts in the script's output, or None if the output is incomplete.
+    """Parse the script's output into facts, or return None if the output is incomplete.
 
-    The script ran between `began` and `ended`, which are times of this host's clock.
+    `began` and `ended` are the local clock times between which the script ran.
     """
     values = _values(text)
     if values.get("hello") != GREETING or "end" not in values:
@@ -215,7 +215,7 @@ def _realm(listing: str, keytab: str) -> str | None:
 
 def _clock_off(now: str, began: float, ended: float) -> tuple[float, float] | None:
     try:
-        theirs = float(now.removesuffix(".%N").removesuffix(".N"))  # some `date` do not know %N
+        theirs = float(now.removesuffix(".%N").removesuffix(".N"))  # some versions of `date` lack %N
     except ValueError:
         return None
     return (theirs - ended, theirs - began) if isfinite(theirs) else None
@@ -255,6 +255,6 @@ def _ruleset(values: dict[str, str]) -> list[Any] | None:
     if not isinstance(listing, list):
         return None
     for family, command in iptables.SAVE.items():
-        with suppress(LookupError, TypeError, AttributeError):  # The check of the firewall reports an unknown format.
+        with suppress(LookupError, TypeError, AttributeError):  # The firewall check reports unknown formats.
             iptables.fill_in(listing, family, values.get(command, ""))
     return [each for each in listing if isinstance(each, dict) and "metainfo" not in each]

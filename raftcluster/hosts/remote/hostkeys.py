@@ -1,7 +1,7 @@
-"""Fetches and compares SSH host keys, and pins them in known_hosts files.
+"""SSH host keys: fetching, comparing, and pinning in known_hosts files.
 
-`ssh-keyscan` proves nothing about a host, because an attacker on the path can answer as well. So a fetched key is shown
-with its fingerprint, and is pinned only after the operator has accepted it.
+`ssh-keyscan` does not authenticate a host, because an on-path attacker could answer instead. A fetched key is therefore
+shown with its fingerprint, and pinned only after the operator accepts it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.storage.directory import open_file
 
 KNOWN_HOSTS_BYTES: Final = 16 * MIB
-"""A file whose host names complete a command line may be this large, which is 20,000 hosts with three keys each."""
+"""Maximum size of a file read for host name completion: enough for 20,000 hosts with three keys each."""
 
 
 PORT: Final = 22
@@ -39,7 +39,7 @@ class HostKey:
     kind: str
     """The type of the key, such as `ssh-ed25519`."""
     key: str
-    """The key in base64, as it stands in a known_hosts file."""
+    """The key in base64, as it appears in a known_hosts file."""
 
     @property
     def fingerprint(self) -> str:
@@ -86,9 +86,9 @@ def parse_keys(text: str) -> list[HostKey]:
 
 
 def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
-    """Append accepted keys durably to a known_hosts file, which is created if it is missing. Raises `Refusal`.
+    """Durably append the accepted keys to a known_hosts file, creating it if needed. Raises `Refusal` on failure.
 
-    `name` is the one under which ssh looks for the keys.
+    `name` is the host name under which ssh looks up the keys.
     """
     lines = "".join(f"{each.line(name)}\n" for each in accepted)
     try:
@@ -104,17 +104,16 @@ def pin(file: Path, name: str, accepted: Iterable[HostKey]) -> None:
 
 
 def host_names(files: Iterable[Path]) -> list[str]:
-    """Return the host names in known_hosts files and /etc/hosts, sorted, for completion.
+    """Return the sorted host names in known_hosts files and /etc/hosts, for shell completion.
 
-    Hashed names are left out, and so are
-    files that are too long or cannot be read.
+    Hashed names are skipped, as are files that are too large or unreadable.
     """
     found: set[str] = set()
     for file in files:
         try:
             with open_file(file) as opened:
                 text = to_text(read_limited(opened, KNOWN_HOSTS_BYTES, "shorten it", str(file)))
-        except (OSError, Rejected):  # Completion has no place for an error.
+        except (OSError, Rejected):  # Shell completion has no way to report errors.
             continue
         for line in text.splitlines():
             words = line.partition("#")[0].split()

@@ -1,6 +1,6 @@
-"""Passes the account's password to ssh (`Askpass`) and to sudo (`Sudo`).
+"""Passing the account's password to ssh (`Askpass`) and to sudo (`Sudo`).
 
-The password goes through pipes, and never through arguments, environment variables or files.
+The password goes through pipes, never through arguments, environment variables or files.
 """
 
 from __future__ import annotations
@@ -21,11 +21,10 @@ _ACCESS: Final = read_script("root_access.sh")
 
 
 class Askpass:
-    """Answers ssh's password prompt, and no other prompt. Any number of ssh processes may ask at once.
+    """Context manager that answers ssh's password prompt, and no other, for any number of concurrent ssh processes.
 
-    ssh gets the password from a program that it starts itself (SSH_ASKPASS) and to which it passes no descriptors. That
-    program, `path`, reads a named pipe in a folder of this user. The folder exists while the context manager is
-    entered.
+    ssh obtains the password from a program that it starts itself (SSH_ASKPASS) and that inherits no file descriptors.
+    That program, at `path`, therefore reads a named pipe in a private temporary directory, which is removed on exit.
     """
 
     def __init__(self, password: str) -> None:
@@ -47,7 +46,7 @@ class Askpass:
 
     def __exit__(self, *_: object) -> None:
         self._ended = True
-        reader = os.open(self._pipe, os.O_RDONLY | os.O_NONBLOCK)  # ends the writer's `open`
+        reader = os.open(self._pipe, os.O_RDONLY | os.O_NONBLOCK)  # unblocks the writer's `open`
         self._writer.join()
         os.close(reader)
         self._folder.cleanup()
@@ -65,7 +64,7 @@ class Askpass:
 
 
 def _folder_for_programs() -> str:
-    """Return a writable folder that is not mounted noexec, as /tmp is on hardened hosts. Raises `Refusal`."""
+    """Return a writable directory not mounted noexec (as /tmp is on hardened hosts), or raise `Refusal`."""
     folders = [tempfile.gettempdir(), os.environ.get("XDG_RUNTIME_DIR", ""), os.path.expanduser("~")]
     for folder in folders:
         if os.access(folder, os.W_OK) and not os.statvfs(folder).f_flag & os.ST_NOEXEC:
@@ -79,10 +78,10 @@ def _folder_for_programs() -> str:
 
 
 class Sudo:
-    """Runs commands as root on the host of `shell`. Several threads may use it at once.
+    """A `Shell` wrapper that runs commands as root through sudo. Thread-safe.
 
-    sudo reads the password from standard input, ahead of the command's own input. If sudo asked for none, the command
-    would read the password. So this class first finds out whether sudo asks.
+    sudo reads the password from standard input, ahead of the command's own input. If sudo did not ask for a password,
+    the command would receive it instead, so we first find out whether sudo asks.
     """
 
     def __init__(self, shell: Shell, password: str) -> None:
@@ -96,9 +95,9 @@ class Sudo:
         return self._shell.host
 
     def run(self, command: Sequence[str], stdin: str = "", seconds: float = SECONDS) -> CommandResult:
-        """Run a command as `Shell.run` does.
+        """Run a command as root. See `Shell.run`.
 
-        Raises `MissingPrivilege` if there is no sudo, or it does not accept the password.
+        Raises `MissingPrivilege` if sudo is not installed or rejects the password.
         """
         with self._lock:
             if self._access is None:
@@ -107,17 +106,17 @@ class Sudo:
         return self._shell.run([*prefix, *command], password + stdin, seconds)
 
     def start(self, command: Sequence[str]) -> RunningCommand:
-        """Start a command as `Shell.start` does, but not as root. No command that is read while it runs needs root."""
+        """Start a command like `Shell.start`, without sudo. No command that is started this way needs root."""
         return self._shell.start(command)
 
     def _find_access(self) -> tuple[list[str], str]:
-        """Return the words that make a command run as root, and what sudo reads before the command's input."""
+        """Return the command prefix that gains root, and the input that sudo consumes before the command's own."""
         kind = self._shell.run(["sh", "-s"], _ACCESS).out.strip()
         if kind == "root":
             return [], ""
         if kind == "free":
             return ["sudo", "-n", "--"], ""
-        # With -k sudo always reads the password, also if it remembers an earlier login.
+        # -k makes sudo always read the password, even if it has cached credentials.
         access = ["sudo", "-k", "-S", "-p", "", "--"], f"{self._password}\n"
         result = CommandResult(1, "", "there is no sudo")
         if kind == "password":

@@ -1,4 +1,4 @@
-"""Running commands: the interface `Shell`, and `LocalShell`, this host."""
+"""The `Shell` interface for running commands on a host, and `LocalShell`, its implementation for this host."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from typing import Final, Protocol
 from raftcluster.errors import Refusal, Unavailable
 
 SECONDS: Final = 30.0
-"""The default time limit of a command."""
+"""The default command timeout."""
 CLOSE_SECONDS: Final = 5.0
 OUTPUT_BYTES: Final = 16 * 1024 * 1024
-"""The limit of each output stream, because a remote host could fill this host's memory."""
+"""Maximum size of each output stream, so that a remote host cannot exhaust our memory."""
 LINE_BYTES: Final = 64 * 1024
 
 
@@ -31,42 +31,42 @@ class CommandResult:
 
     @property
     def complaint(self) -> str:
-        """The end of its error output on one line, for error messages."""
+        """The tail of the command's stderr (or else stdout) on a single line, for use in error messages."""
         return " ".join((self.err.strip() or self.out).split())[-400:] or f"exit {self.status}"
 
 
 class Shell(Protocol):
-    """A host on which commands can be run. Several threads may use it at once."""
+    """An interface for running commands on a host. Implementations are thread-safe."""
 
     @property
     def host(self) -> str:
-        """Its name in messages."""
+        """The host's name, for use in messages."""
         ...
 
     def run(self, command: Sequence[str], stdin: str = "", seconds: float = SECONDS) -> CommandResult:
-        """Run a command until it ends. Secrets and long texts go through `stdin`, never through arguments.
+        """Run a command to completion. Pass secrets and long input through `stdin`, never as arguments.
 
-        The exit status is returned, and not judged.
+        A nonzero exit status is returned, not raised.
 
         Raises:
-            Unavailable: The host is not reachable, or the time is up. The command may have run.
+            Unavailable: The host is unreachable, or the command timed out. The command may have run.
         """
         ...
 
     def start(self, command: Sequence[str]) -> RunningCommand:
-        """Start a command that ends when its standard input does. Raises `Refusal`."""
+        """Start a command that exits when its standard input closes. Raises `Refusal` if it cannot be started."""
         ...
 
 
 class RunningCommand:
-    """A command whose output is read while it runs. Only one thread may use it."""
+    """A command whose output is read while it runs. Not thread-safe."""
 
     def __init__(
         self, command: Sequence[str], env: Mapping[str, str] | None = None, *, stdin: str = "", mark: str = ""
     ) -> None:
-        """Start the command, with `stdin` as its first input. That must be no more than a pipe holds.
+        """Start the command and write `stdin` to it, which must fit in the pipe buffer.
 
-        With a `mark`, only the output between two lines that end in the mark counts.
+        If `mark` is given, only the output between two lines that end with it is returned.
 
         Raises:
             Refusal: The command cannot be started.
@@ -77,11 +77,11 @@ class RunningCommand:
         self._mark = mark
         self._has_begun = not mark
         assert self._process.stdin is not None
-        with suppress(BrokenPipeError):  # it has ended, which `line` reports
+        with suppress(BrokenPipeError):  # the command has exited, which `line` will report
             os.write(self._process.stdin.fileno(), stdin.encode())
 
     def line(self, seconds: float) -> str:
-        """Return the next line. The result is empty after the end. Raises `Unavailable` on a timeout."""
+        """Return the next line of output, or "" at end of file. Raises `Unavailable` on a timeout."""
         end = time.monotonic() + seconds
         while (line := self._read_line(end, seconds)) is not None:
             if self._mark and line.endswith(self._mark):
@@ -105,7 +105,7 @@ class RunningCommand:
         return line.decode(errors="replace")
 
     def close(self) -> None:
-        """Close its standard input and wait for its end; kill it after `CLOSE_SECONDS`. A second call does nothing."""
+        """Close the command's pipes and wait for it to exit, killing it after `CLOSE_SECONDS`. Idempotent."""
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
@@ -118,7 +118,7 @@ class RunningCommand:
 
 @dataclass(frozen=True, slots=True)
 class LocalShell:
-    """This host, as the current user."""
+    """A `Shell` that runs commands on the local host as the current user."""
 
     host: str = "this host"
 
@@ -130,11 +130,11 @@ class LocalShell:
 
 
 def run(command: Sequence[str], stdin: str, seconds: float, env: Mapping[str, str] | None = None) -> CommandResult:
-    """Run a command on this host until it ends.
+    """Run a local command to completion.
 
     Raises:
         Refusal: The command cannot be started.
-        Unavailable: The command did not end within `seconds`.
+        Unavailable: The command did not finish within `seconds`.
     """
     with _start(command, subprocess.PIPE, env) as process:
         try:
@@ -155,7 +155,7 @@ def _start(command: Sequence[str], stderr: int, env: Mapping[str, str] | None) -
 
 
 def _exchange(process: subprocess.Popen[bytes], name: str, stdin: bytes, end: float) -> tuple[bytes, bytes]:
-    """Do the same as `Popen.communicate`, but limit the output. Raises `Unavailable` or `TimeoutExpired`."""
+    """Like `Popen.communicate`, but raise `Unavailable` on excessive output. Raises `TimeoutExpired` at `end`."""
     assert process.stdin is not None and process.stdout is not None and process.stderr is not None
     output = {process.stdout.fileno(): bytearray(), process.stderr.fileno(): bytearray()}
     os.set_blocking(process.stdin.fileno(), False)
@@ -179,7 +179,7 @@ def _exchange(process: subprocess.Popen[bytes], name: str, stdin: bytes, end: fl
                     continue
                 try:
                     left = left[os.write(key.fd, left[: 64 * 1024]) :] if left else left
-                except BrokenPipeError:  # the command does not read all of it
+                except BrokenPipeError:  # the command did not read all its input
                     left = left[:0]
                 if not left:
                     selector.unregister(process.stdin)

@@ -1,8 +1,8 @@
-"""Reaches other hosts through the system's `ssh`, with the user's agent, keys, Kerberos tickets and configuration.
+"""Access to other hosts through the system's `ssh`, using the user's agent, keys, Kerberos tickets and configuration.
 
-ssh runs without prompts (`BatchMode`), and refuses hosts whose key is not known (`StrictHostKeyChecking`, see
-`hostkeys`). It does not pass these options on to a jump host, whose prompts therefore go to a program that answers
-none. The reasons for ssh's failures are recognized by their English texts (`LC_ALL=C`, OpenSSH 9).
+ssh runs without prompts (`BatchMode`), and refuses hosts with unknown keys (`StrictHostKeyChecking`, see `hostkeys`).
+It does not apply these options to a jump host, so we direct any prompts to a program that declines them. Failures are
+classified by matching ssh's English error messages (`LC_ALL=C`, OpenSSH 9).
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningComman
 
 CONNECT_SECONDS: Final = 10
 _OWN_FAILURE: Final = 255
-"""ssh's exit status for failures of its own; a remote command may return it too."""
+"""The exit status with which ssh reports its own failures. A remote command may also return it."""
 _ENVIRONMENT: Final = (
     *("HOME", "USER", "LOGNAME", "PATH"),
     *("SSH_AUTH_SOCK", "KRB5CCNAME", "KRB5_CONFIG", "XDG_RUNTIME_DIR"),
 )
-"""The variables that ssh, its agent and Kerberos need."""
+"""The environment variables that ssh, its agent and Kerberos need."""
 
 
 class Failure(StrEnum):
@@ -54,18 +54,18 @@ _PATTERNS: Final = {
     r"Connection (refused|timed out|closed|reset)|No route to host|is unreachable|banner exchange": Failure.UNREACHABLE,
     r"(?m)^(ssh|kex_exchange|Bad |Load key|command-line|Unable to negotiate)": Failure.OTHER,
 }
-"""The first one that matches counts."""
+"""Patterns that classify ssh's error output. The first match wins."""
 _JUMP: Final = "UNKNOWN port 65535"
-"""ssh's name for the connection through a jump host."""
+"""How ssh's error messages refer to a connection through a jump host."""
 _KEY_ALGORITHMS: Final = ("ssh-ed25519", "ecdsa-sha2-nistp???", "rsa-sha2-???")
-"""These are the kinds of keys that `hostkeys.scan` fetches, as ssh's option `HostKeyAlgorithms` names them."""
+"""The key types that `hostkeys.scan` fetches, spelled as for ssh's `HostKeyAlgorithms` option."""
 _FETCHING_A_KEY: Final = (
     "StrictHostKeyChecking=accept-new",
     "GlobalKnownHostsFile=/dev/null",
     "PreferredAuthentications=none",
     "ControlPath=none",
 )
-"""With these options, ssh writes a host's key to its known_hosts file, and does not try to log in."""
+"""Options that make ssh write the host's key to its known_hosts file without trying to log in."""
 _CREDENTIALS: Final = ("user", "identityfile", "certificatefile", "identityagent", "pkcs11provider")
 
 
@@ -81,20 +81,20 @@ class SshFailed(Unavailable):
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """The options with which ssh logs in to all hosts."""
+    """SSH login options, applied to all hosts."""
 
     user: str = ""
-    """The account. If it is empty, ssh chooses. A host that is given as `USER@HOST` uses its own account."""
+    """The account to log in to. If empty, ssh's default is used. A host given as `USER@HOST` overrides it."""
     port: int | None = None
-    """The port of the SSH servers. With None, ssh chooses."""
+    """The SSH server port. If None, ssh's default is used."""
     identity: Path | None = None
-    """The file of the only private key to use. With None, the agent's keys and ssh's default keys are used."""
+    """The only private key file to use. If None, the agent's keys and ssh's default keys are used."""
     known_hosts: Path | None = None
-    """The only file of host keys to use. With None, the files of the user and of the system are used."""
+    """The only known_hosts file to use. If None, the user's and the system's files are used."""
     askpass: Path | None = None
-    """The program that answers ssh's password prompt. With None, a login that needs a password fails.
+    """The program that answers ssh's password prompt. If None, logins that need a password fail.
 
-    `setup` and the other calls that take a `Way` provide such a program if `Way.password` is set.
+    `setup` and the other functions that accept a `Way` provide such a program if `Way.password` is set.
     """
 
 
@@ -116,21 +116,24 @@ class SshRoute:
         return self.key_alias or known_as(self.host, self.port)
 
     def is_plain(self, name: str, login: Login) -> bool:
-        """Return whether ssh would take the same way to the host `name` without an ssh_config."""
+        """Return whether this is the route that ssh would take to the host `name` without any ssh_config."""
         return self == SshRoute(name.lower(), login.port or PORT, self.known_hosts)
 
 
 @dataclass(frozen=True, slots=True)
 class Ssh:
-    """A remote host, by its name, its address or an alias of ssh_config. Each command uses a connection of its own."""
+    """A `Shell` for a remote host, identified by name, address or ssh_config alias.
+
+    Each command uses its own connection.
+    """
 
     host: str
     login: Login = Login()
 
     def command_line(self) -> list[str]:
-        """Return the local command that opens a `CommandEnvelope` on the host.
+        """Return the local ssh command that executes a `CommandEnvelope` on the host.
 
-        The command never takes the host's name for an option.
+        The host name follows `--`, so it can never be mistaken for an option.
         """
         options = {
             "BatchMode": "yes",
@@ -160,12 +163,12 @@ class Ssh:
         return [*words, "--", self.host, OPENER]
 
     def run(self, command: Sequence[str], stdin: str = "", seconds: float = SECONDS) -> CommandResult:
-        """Run a command as `Shell.run` does. Raises `SshFailed` if ssh itself fails."""
+        """Run a command on the remote host, like `Shell.run`. Raises `SshFailed` if ssh itself fails."""
         envelope = CommandEnvelope(command, secrets.token_hex(16))
         session = run(self.command_line(), envelope.line + stdin, seconds, self._environment())
         if (result := envelope.result(session)) is not None:
             return result
-        if session.status != _OWN_FAILURE:  # the login shell has refused, as nologin does
+        if session.status != _OWN_FAILURE:  # the login shell refused, as nologin does
             return CommandResult(session.status or 1, session.out, session.err)
         if envelope.has_begun(session):
             message = f"ssh to {self.host}: the connection was lost while a command ran"
@@ -177,9 +180,9 @@ class Ssh:
         return RunningCommand(self.command_line(), self._environment(), stdin=envelope.line, mark=envelope.mark)
 
     def route(self) -> SshRoute:
-        """Ask `ssh -G` how it would reach the host. If it cannot say, a login fails and gives the reason."""
+        """Return the route to the host according to `ssh -G`. If that fails, use defaults; the login reports why."""
         settings = dict(self._settings())
-        # ssh separates the files by blanks, and does not quote a blank within a path.
+        # ssh separates the files with spaces, and does not quote spaces within a path.
         first_file, *_ = re.split(r" (?=[/~])", settings.get("userknownhostsfile", str(KNOWN_HOSTS)))
         return SshRoute(
             host=settings.get("hostname", self.host.lower()),
@@ -190,11 +193,11 @@ class Ssh:
         )
 
     def credentials(self) -> list[tuple[str, str]]:
-        """Return the settings that say as whom and with what ssh would log in."""
+        """Return the ssh settings that determine the user and the keys for the login."""
         return [(name, value) for name, value in self._settings() if name in _CREDENTIALS]
 
     def _settings(self) -> list[tuple[str, str]]:
-        """Return the names and values that `ssh -G` prints, or nothing if it fails."""
+        """Return the (name, value) pairs that `ssh -G` prints, or an empty list if it fails."""
         try:
             printed = run(self._command_line_with("-G"), "", SECONDS, self._environment()).out
         except RaftclusterError:
@@ -206,7 +209,7 @@ class Ssh:
         route = self.route()
         if not route.has_proxy:
             return scan(route.host, route.port)
-        # ssh-keyscan cannot pass a proxy. So ssh notes each key in an empty file, and then offers no credentials.
+        # ssh-keyscan cannot use a proxy, so have ssh record each key in an empty file and offer no credentials.
         lines = ""
         for algorithms in _KEY_ALGORITHMS:
             with tempfile.NamedTemporaryFile("r", prefix="raftcluster-keys-") as file, suppress(Unavailable):
@@ -217,7 +220,7 @@ class Ssh:
         return parse_keys(lines)
 
     def remedy(self, failure: Failure) -> str:
-        """Return a command that mends the failure or shows more about it."""
+        """Return a command that fixes `failure` or helps to diagnose it."""
         login = self.login
         route = self.route()
         file = str(route.known_hosts.expanduser())
@@ -248,7 +251,7 @@ class Ssh:
                 return shlex.join(["ssh", "-v", *options, destination, "true"])
 
     def _command_line_with(self, *options: str) -> list[str]:
-        """Return the `command_line` with further options. They come first, because ssh takes the first value."""
+        """Return `command_line` with extra options. They go first, because ssh uses the first value it sees."""
         words = self.command_line()
         start = words.index("ssh") + 1
         return [*words[:start], *options, *words[start:]]
@@ -271,10 +274,10 @@ class Ssh:
 
 
 def failure_of(text: str) -> Failure | None:
-    """Classify the error output of ssh; None if it is not ssh's."""
+    """Classify ssh's error output. Return None if it does not look like an ssh error."""
     return next((failure for pattern, failure in _PATTERNS.items() if re.search(pattern, text)), None)
 
 
 def _quoted(path: Path) -> str:
-    """Quote a path for an option of ssh, so that it may have blanks."""
+    """Quote a path for use in an ssh option if it contains spaces."""
     return f'"{path}"' if " " in str(path) else str(path)
