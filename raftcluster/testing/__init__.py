@@ -1,15 +1,15 @@
-"""Runs real clusters in the process of a test.
+"""Test support: real clusters that run inside the test's process.
 
     with Cluster(3, Limits) as cluster:
         assert Limits(cluster[0]).take("anna", 60) == 40
         cluster.kill(0)
         assert Limits(cluster[1]).sent.get("anna", 0) == 60
 
-Begin with `cluster.py`. `node.py` has what a test may do to one node, and `agreement.py` describes how the replicas
-differ at the end of a test. The fixture `raft_cluster` is in `raftcluster.pytest_plugin`.
+The entry point is `cluster.py`. `node.py` provides control over a single node, and `agreement.py` reports how the
+replicas differ at the end of a test. The `raft_cluster` fixture is in `raftcluster.pytest_plugin`.
 
-`replay.py` has the commands of the `recording` repeated by a `replayer` in another process. That process moves its
-`clocks`, and makes the state machines from `recipes`, or from the `definitions` in a script.
+To detect nondeterminism, `replay.py` passes the commands captured by `recording` to a `replayer` in another process.
+That process shifts its `clocks`, and rebuilds the state machines from `recipes`, or from the `definitions` in a script.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["Cluster", "NotReplayed", "ReplicasDiffer"]
 
 _HOMES: Final = {"Cluster": "cluster", "NotReplayed": "replay", "ReplicasDiffer": "agreement"}
-"""Each name is imported at its first use. The process of a replay needs none, and starts in a third of the time."""
+"""The module of each lazily imported name. A replay process needs none, and so starts in a third of the time."""
 
 if not TYPE_CHECKING:  # If type checkers saw `__getattr__`, they would accept any name.
 

@@ -1,4 +1,4 @@
-"""Describes how the replicas of a test's cluster differ, using the program's own names for machines and tables."""
+"""Reports of how a test cluster's replicas differ, in terms of the application's own machine and table names."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ REMEDY = (
 
 
 class ReplicasDiffer(AssertionError):
-    """The nodes of a `Cluster` have applied the same commands, but have different tables or results.
+    """The nodes of a `Cluster` applied the same commands, but have different tables or results.
 
-    It is also raised if a command has another outcome in another process, as it would on another host. The message
-    names the tables and the nodes, or the command. The usual cause is a command that is not deterministic.
+    Also raised if a command has a different outcome in another process, as it would on another host. The message names
+    the tables and the nodes, or the command. The usual cause is a nondeterministic command.
     """
 
     def __init__(self, findings: Iterable[str]) -> None:
@@ -29,7 +29,7 @@ class ReplicasDiffer(AssertionError):
 
 
 def differences(report: VerificationReport, objects: Collection[str]) -> list[str]:
-    """Return a line for each table that differs in the report. `objects` has the names of the replicated objects."""
+    """Return one line for each table that differs in `report`. `objects` are the names of the replicated objects."""
     lines: dict[str, str] = {}
     for table in report.tables:
         if odd := sorted(name for name, state in table.nodes.items() if state == DIFFERENT):
@@ -40,7 +40,7 @@ def differences(report: VerificationReport, objects: Collection[str]) -> list[st
 
 
 def exclusions(paths: Iterable[Path]) -> list[str]:
-    """Return a line for each table that the table comparer has found to differ.
+    """Return one line for each table in which the table comparer found a difference.
 
     The findings are read from the event logs in the data directories `paths`.
     """
@@ -49,11 +49,11 @@ def exclusions(paths: Iterable[Path]) -> list[str]:
 
 
 def describe_table(stored: str, key: bytes, objects: Collection[str]) -> str:
-    """Return the program's name for a stored table. `key` is that of a row that differs, or empty if none is known."""
+    """Return the application's name for a stored table. `key` is the key of a differing row, or empty if unknown."""
     machine, _, table = stored.partition(".")
     if machine == Ring.MACHINE:
         return "the results of commands"
-    if machine in objects:  # The tables of an object share the stored ones, and each key begins with a table's name.
+    if machine in objects:  # An object's tables share the stored tables, with the table name as a key prefix.
         name, separator, _ = key[NUMBER.size if table == rows.EXPIRY else 0 :].partition(b"\0")
         table = name.decode(errors="replace") if separator else table
     return f"table {table!r} of machine {machine!r}"

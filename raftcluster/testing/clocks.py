@@ -1,4 +1,4 @@
-"""Moves the clocks that Python code can read. This cannot be undone, so only the process of a replay does it."""
+"""Shifting of the clocks that Python code can read. This is irreversible, so only a replay process does it."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Any
 
 
 def move_clocks(seconds: int) -> None:
-    """Put the clocks of the modules `time` and `datetime` ahead, for all modules that are imported afterwards."""
+    """Advance the `time` and `datetime` clocks by `seconds`, for all modules imported afterward."""
     for name in ("time", "monotonic", "perf_counter"):
         setattr(time, name, _ahead(getattr(time, name), seconds))
         setattr(time, f"{name}_ns", _ahead(getattr(time, f"{name}_ns"), seconds * 10**9))
 
-    # Without an argument, the following functions would ask the system for the time.
+    # Called without an argument, these functions would read the system clock directly.
     for name in ("localtime", "gmtime", "ctime"):
         setattr(time, name, _now_by_default(getattr(time, name)))
     time.strftime = _local_time_by_default(time.strftime)
@@ -38,9 +38,9 @@ def _local_time_by_default(strftime: Callable[..., str]) -> Callable[..., str]:
 
 
 def _replace_method(kind: type, name: str, function: Callable[..., Any]) -> None:
-    """Replace a class method of a built-in class, which refuses an assignment.
+    """Replace a class method of a built-in type, which does not allow attribute assignment.
 
-    A subclass in its place would not do, since the encoding of a value depends on its exact class.
+    Substituting a subclass would not work, because a value's encoding depends on its exact class.
     """
     (attributes,) = gc.get_referents(vars(kind))
     attributes[name] = classmethod(function)

@@ -1,4 +1,4 @@
-"""A cluster of real nodes in one process, with the faults that a test may cause."""
+"""An in-process cluster of real nodes, with fault injection for tests."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from raftcluster.assembly.worker import Worker
 
 TESTING_SECONDS: Final = 60.0
-"""Each wait of a test's cluster may take this long, because its host may have much other work."""
+"""Timeout for each wait in a test cluster. Generous because the test host may be heavily loaded."""
 
 T = TypeVar("T")
 Machine = StateMachine | Migration | Callable[[], StateMachine | Migration]
@@ -52,26 +52,26 @@ LOOPBACK: Final = "127.0.0.1"
 REALM: Final = "standalone"
 LOOK_SECONDS: Final = 0.01
 JOINERS: Final = limits.JOIN_STREAMS - 1
-"""This many nodes join at once, and share one generation of certificates."""
+"""Number of nodes that join concurrently and share one certificate generation."""
 SETTINGS: Final[NodeSettings] = {
     "nameservers": "none",
     "outlet": SystemLog(journal=None, syslog=None),
-    # The table comparer would stop a node that differs at some moment of the test. `check` names the table at its end.
+    # Disable the table comparer, which would stop a diverging node mid-test. `check` names the table at the end.
     "timing": Timing(compare=math.inf),
 }
 
 
 class Cluster:
-    """A cluster of real nodes in this process, for tests. The nodes use TLS and files, and need no privileges.
+    """An in-process cluster of real nodes, for tests. The nodes use TLS and files, and need no privileges.
 
-    `cluster[0]` is the first `Node`. Iteration yields the running nodes, and `len` counts all. When a `with` block ends
-    without an error, it calls `check`. In any case it closes the cluster.
+    `cluster[0]` is the first `Node`. Iterating yields the running nodes, while `len` counts all of them. Leaving a
+    `with` block calls `check` unless an exception was raised, and always closes the cluster.
 
-    If a majority of the voters runs and is connected, a method that changes the cluster returns only when these nodes,
-    and the observers on their side, have a leader and have applied all that it has committed. It raises `TimeoutError`
-    if that takes a minute.
+    If a majority of the voters is running and connected, a method that changes the cluster returns only when those
+    nodes, and the observers on their side of any partition, have a leader and have applied everything it has committed.
+    It raises `TimeoutError` if that takes more than a minute.
 
-    Only one thread at a time may call the methods. Any thread may use the nodes and the workers.
+    The methods must not be called concurrently. The nodes and workers may be used from any thread.
     """
 
     def __init__(
@@ -85,23 +85,23 @@ class Cluster:
         observers: int = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
-        """Form a cluster, and wait until all its nodes vote or observe.
+        """Form a cluster, and wait until every node is a voter or an observer.
 
         Args:
             size: The number of voters. They are numbered from 0, and named mx0, mx1 and so on.
-            *state_machines: The program's state machines or `Migration`s. A class or function is called at each start
-                of a node, whereas an instance is shared by all nodes.
-            directory: The directory for the nodes' data, which stays there. By default a temporary one is used.
+            *state_machines: The application's state machines or `Migration`s. A class or function is called each time a
+                node starts, whereas an instance is shared by all nodes.
+            directory: The directory for the nodes' data, which is kept afterward. By default, a temporary one is used.
             product: The product's name and version, as for `Node.open`.
             mail: False for a cluster without mail, as for `init`.
-            replay: False if `check` shall not repeat the commands in another process.
-            observers: The number of further nodes that never vote. Their numbers and names follow those of the voters.
-            **settings: Further keywords for `Node.open`. Give `extensions` as classes or functions, since each start
-                of a node needs instances of its own.
+            replay: If false, `check` does not replay the commands in another process.
+            observers: The number of additional nodes that never vote. Their numbers and names follow the voters'.
+            **settings: Additional keyword arguments for `Node.open`. Pass `extensions` as classes or functions, since a
+                node needs new instances each time it starts.
 
         Raises:
-            Rejected: `size` or `observers` is not a possible number, the state machines are given in a list, or an
-                extension is given as an instance.
+            Rejected: `size` or `observers` is invalid, the state machines are passed as a list, or an extension is
+                passed as an instance.
         """
         if type(size) is not int or not 1 <= size <= limits.VOTERS:
             raise invalid("size", size, f"begin with the number of nodes, 1 to {limits.VOTERS}: Cluster(3, Limits)")
@@ -116,10 +116,10 @@ class Cluster:
         self._settings: dict[str, Any] = {**SETTINGS, **settings, "product": product}
         self._own_settings: dict[int, dict[str, Any]] = {}
         self._nodes: dict[int, ControlledNode] = {}
+        # Node numbers by node id.
         self._numbers: dict[str, int] = {}
-        """The number of each node by its id."""
+        # Partition side by node number, 0 by default. Nodes on the same side can reach each other.
         self._sides: Counter[int] = Counter()
-        """The side of the partition for each node's number, 0 by default. Nodes on the same side reach each other."""
         self._advanced_ms = 0
         self._workers: dict[int, Worker] = {}
         self._servers: dict[int, WorkerServer] = {}
@@ -137,14 +137,14 @@ class Cluster:
     # ---- nodes
 
     def __len__(self) -> int:
-        """Return the number of nodes, whether they run or not."""
+        """Return the number of nodes, including stopped ones."""
         return len(self._machines)
 
     def __iter__(self) -> Iterator[Node]:
         return iter([self._nodes[number] for number in sorted(self._nodes)])
 
     def __getitem__(self, number: int) -> Node:
-        """Return the node with this number, which is a new object after `start`. Raises `Rejected` if it is stopped."""
+        """Return the node with this number (a new object after each `start`). Raises `Rejected` if it is stopped."""
         return self._running(number)
 
     def path(self, number: int) -> Path:
@@ -152,24 +152,24 @@ class Cluster:
         return self._directory / f"node{number}"
 
     def leader(self) -> int:
-        """Return the number of the node that leads.
+        """Return the number of the leader.
 
         Raises:
-            Unavailable: No majority of the voters runs and is connected.
+            Unavailable: No majority of the voters is running and connected.
         """
         if (number := self._wait_for_majority()) is None:
             raise Unavailable("no majority of the nodes is connected", subject="cluster", remedy="call start or heal")
         return number
 
     def worker(self, number: int) -> Worker:
-        """Return a `Worker` of the node with this number.
+        """Return a `Worker` connected to the node with this number.
 
-        The worker connects again when the node is restarted. Other processes may open workers at its `path`.
+        The worker reconnects when the node is restarted. Other processes may open their own workers at its `path`.
 
         Raises:
-            Rejected: The node does not run.
+            Rejected: The node is not running.
         """
-        from raftcluster.assembly.worker import Worker  # This loads the mail code, which the nodes may do without.
+        from raftcluster.assembly.worker import Worker  # Imports mail code, which the nodes may not need.
 
         self._running(number)
         if number not in self._workers:
@@ -180,14 +180,14 @@ class Cluster:
     # ---- faults and time
 
     def stop(self, number: int) -> None:
-        """Close the node with this number in good order. Raises `Rejected` if it does not run."""
+        """Shut down the node with this number gracefully. Raises `Rejected` if it is not running."""
         self._end(number, ControlledNode.close)
         self._wait_for_majority()
 
     def kill(self, number: int) -> None:
-        """End the node with this number as if its process were killed. Raises `Rejected` if it does not run.
+        """Stop the node with this number as if its process had been killed. Raises `Rejected` if it is not running.
 
-        The node does not hand over its leadership, and writes no last checkpoint.
+        The node does not transfer leadership or write a final checkpoint.
         """
         self._end(number, ControlledNode.kill)
         self._wait_for_majority()
@@ -195,18 +195,19 @@ class Cluster:
     def start(self, number: int, *state_machines: Machine, **settings: Any) -> Node:
         """Start a node that was stopped or killed.
 
-        If `Node.open` raises, so does this. The node then stays stopped, and keeps its former program.
+        Errors from `Node.open` propagate. The node then stays stopped, and keeps its previous state machines and
+        settings.
 
         Args:
             number: The number of the node.
-            *state_machines: If any are given, they replace the node's state machines from now on.
-            **settings: Keywords for `Node.open`, which replace the node's own from now on.
+            *state_machines: If given, these replace the node's state machines for this and later starts.
+            **settings: Keyword arguments for `Node.open`, which override the node's own for this and later starts.
 
         Returns:
             The started node.
 
         Raises:
-            Rejected: The node runs already.
+            Rejected: The node is already running.
         """
         if self._known(number) in self._nodes:
             raise Rejected(f"node {number} is running", subject=f"mx{number}", remedy=f"call stop({number}) first")
@@ -224,14 +225,13 @@ class Cluster:
         return node
 
     def partition(self, *groups: Collection[int]) -> None:
-        """Cut the links between groups of nodes. This replaces any earlier partition.
+        """Cut the links between groups of nodes, replacing any earlier partition.
 
         Args:
-            *groups: Lists of the nodes' numbers, as in `partition([0], [1, 2])`. The nodes that are in no list form one
-                more group.
+            *groups: Lists of node numbers, as in `partition([0], [1, 2])`. Any unlisted nodes form one more group.
 
         Raises:
-            Rejected: A group is no list, or a number is unknown or named twice.
+            Rejected: A group is not a list, or a number is unknown or appears twice.
         """
         sides: Counter[int] = Counter()
         for side, group in enumerate(groups, 1):
@@ -248,17 +248,17 @@ class Cluster:
         self._wait_for_majority()
 
     def heal(self) -> None:
-        """End the partition, so that all running nodes reach each other again."""
+        """Remove the partition, so that all running nodes can reach each other again."""
         self.partition()
 
     def advance(self, seconds: float) -> None:
-        """Move the cluster time ahead by `seconds`, so that rows expire, leases end and state machines tick.
+        """Advance cluster time by `seconds`, so that rows and leases expire and state machines tick.
 
-        It holds for all nodes, including those that start later. The clocks of the process do not move. So deadlines
-        are not affected, nor is the time for which a holder trusts its lease.
+        This applies to all nodes, including those started later. The process's own clocks do not move, so deadlines are
+        not affected, and neither is the time for which a holder trusts its lease.
 
         Raises:
-            Rejected: `seconds` is negative, or all jumps together would exceed about 2,000 years.
+            Rejected: `seconds` is negative, or the total of all advances would exceed about 2,000 years.
         """
         if type(seconds) not in (int, float) or not 0 <= seconds * 1000 < limits.TIME_MS / 2 - self._advanced_ms:
             raise invalid("seconds", seconds, "give 0 or more, and at most 2,000 years in all")
@@ -267,22 +267,23 @@ class Cluster:
             self._wait(partial(self._mark, leader), "an entry with the new time")
             self._wait_for_majority()
 
-    # ---- the end
+    # ---- checking and shutdown
 
     def check(self) -> None:
-        """End any partition, start the stopped nodes, and check that all nodes have the same tables and results.
+        """Heal any partition, start the stopped nodes, and check that all nodes have the same tables and results.
 
-        A node is not compared if it was removed, or if its program is too old for the cluster.
+        A node is not compared if it was removed, or if its application is too old for the cluster.
 
-        The commands of the program's own state machines are then repeated in another process, which has another hash
-        seed, clock and time zone. It imports their modules; from a script it takes only the definitions. The warning
-        `NotReplayed` names a state machine for which this is not possible.
+        The commands of the application's own state machines are then replayed in another process with a different hash
+        seed, clock and time zone. That process imports their modules, or extracts only the definitions from a script. A
+        `NotReplayed` warning names each state machine that cannot be replayed.
 
         Raises:
-            ReplicasDiffer: The nodes differ, one has been excluded, or a command differs in another process.
-            Damaged: A node has stored data that cannot be read.
+            ReplicasDiffer: The nodes differ, a node was excluded, or a command has a different outcome in another
+                process.
+            Damaged: A node's stored data cannot be read.
         """
-        if not exists(self._temporary):  # It was closed.
+        if not exists(self._temporary):  # already closed
             return
         for number in self._nodes.keys() - self._healthy().keys():
             self._end(number, ControlledNode.close)
@@ -306,7 +307,7 @@ class Cluster:
             program = [*self._program(leader), *of_extensions]
             machines = [each.latest if isinstance(each, Migration) else each for each in program]
             if found := differences(report, [each.name for each in machines if isinstance(each, Replicated)]):
-                # After the first command that differs, the nodes had different tables, so later ones prove nothing.
+                # Report only the first differing command: after it, the tables had already diverged.
                 raise ReplicasDiffer([*found, *self._run_replay().findings[:1]])
             if report.verdict == "damaged":
                 report.check()
@@ -319,7 +320,7 @@ class Cluster:
         return ReplayOutcome([], []) if self._replay is None else self._replay.run()
 
     def close(self) -> None:
-        """End all nodes without a `check`, and remove the temporary directory. A second call does nothing."""
+        """Stop all nodes without running `check`, and remove the temporary directory. Idempotent."""
         self._undo.close()
 
     def __enter__(self) -> Self:
@@ -417,7 +418,7 @@ class Cluster:
         self._nodes[number] = node
         self._numbers[node.id] = number
         for other in self._healthy().values():
-            other.mesh.recheck()  # The others dial at once.
+            other.mesh.recheck()  # Make the other nodes dial immediately.
         if number in self._workers:
             self._serve_workers(number)
         return node
@@ -456,9 +457,9 @@ class Cluster:
     # ---- waiting
 
     def _wait(self, attempt: Callable[[], T | None], what: str) -> T:
-        """Repeat `attempt` until its result is true, and return that. `what` names the goal in a `TimeoutError`.
+        """Retry `attempt` until it returns a true value, and return that. `what` describes the goal for `TimeoutError`.
 
-        An attempt is also repeated if the cluster has not answered it in time.
+        An attempt that raises `Unavailable` or `OutcomeUnknown` is also retried.
         """
         end = time.monotonic() + TESTING_SECONDS
         cause = None
@@ -491,12 +492,12 @@ class Cluster:
         return _common_leader(nodes) is not None and len(indexes) == 1
 
     def _wait_for_majority(self) -> int | None:
-        """Wait until a majority has a ready leader, and return its number. Without a majority, return None at once."""
+        """Wait until a majority has a ready leader and return its number. Return None if there is no majority."""
         (leader,) = self._wait(self._look_at_majority, "a majority of the nodes to have a leader")
         return leader
 
     def _look_at_majority(self) -> tuple[int | None] | None:
-        """Return the result for `_wait_for_majority` in a tuple, or None while there is something to wait for."""
+        """Poll once for `_wait_for_majority`. Return its result in a 1-tuple, or None to keep waiting."""
         healthy = self._healthy()
         try:
             for side in {0, *self._sides.values()}:
@@ -507,11 +508,14 @@ class Cluster:
         except Rejected:
             if healthy == self._healthy():
                 raise
-            return None  # A node has just stopped for good, and counts no more.
+            return None  # A node has just stopped permanently and no longer counts.
         return (None,)
 
     def _is_majority(self, nodes: Sequence[ControlledNode]) -> bool:
-        """Return whether these nodes are a majority. The longest log names the voters, as a test may remove members."""
+        """Return whether `nodes` include a majority of the voters.
+
+        The voters are taken from the longest log, because a test may remove members.
+        """
         if not nodes:
             return False
         voters = max((each.position() for each in nodes), key=lambda each: max(each.indexes)).voters
@@ -519,7 +523,7 @@ class Cluster:
 
 
 def _check_extensions(extensions: object) -> None:
-    """Raise `Rejected` for an instance of an extension, which all nodes would share. `Node` finds other mistakes."""
+    """Reject extension instances, which all nodes would share. Other mistakes are left for `Node` to detect."""
     if not isinstance(extensions, Iterable):
         return
     for each in extensions:
@@ -540,7 +544,7 @@ def _instances(machines: Iterable[Machine]) -> list[StateMachine | Migration]:
 
 
 def _common_leader(nodes: Sequence[ControlledNode]) -> str | None:
-    """Return the leader's id if these nodes are linked with each other and all follow one of them, or else None."""
+    """Return the leader's id if `nodes` are fully connected and all follow the same one of them, otherwise None."""
     ids = {each.id for each in nodes}
     positions = [each.position() for each in nodes]
     leader = positions[0].leader
@@ -549,9 +553,10 @@ def _common_leader(nodes: Sequence[ControlledNode]) -> str | None:
 
 
 def _ready_leader(nodes: Sequence[ControlledNode]) -> str | None:
-    """Return the id of the common leader if it is ready, or else None.
+    """Return the id of the common leader if it is ready, otherwise None.
 
-    It is ready when the cluster knows each node's program, and each node has applied all that is committed.
+    The leader is ready once every node has reported its application's features and migrations, and has applied all
+    committed entries.
     """
     if _common_leader(nodes) is None:
         return None

@@ -1,7 +1,7 @@
-"""Selects from a script the definitions that one class needs, and leaves out all that the script does.
+"""Extraction of the definitions that one class needs from a script, without running the rest of the script.
 
-Only statements at the top level are selected: imports, classes, functions and constants. So the script needs no
-`if __name__ == "__main__"`. A class that needs more fails with a `NameError`, which `replay` reports as a limit.
+Only top-level imports, classes, functions and constants are selected, so the script does not need an `if __name__ ==
+"__main__"` guard. A class that needs anything else fails with a `NameError`, which `replay` reports as a limitation.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ _CONSTRUCTORS: Final = frozenset(
     "date datetime dict float frozenset getLogger int len list max min namedtuple range set sorted str timedelta "
     "timezone tuple".split()
 )
-"""A constant may call functions with these names, which only make a value, and the records of the script."""
+"""Side-effect-free functions that a constant's definition may call, besides the script's own record classes."""
 
 
 def definitions(script: ast.Module, class_name: str) -> ast.Module:
-    """Return the statements of `script` that define `class_name` and the names that it uses, at any depth."""
+    """Return the statements of `script` that define `class_name` and, transitively, every name it uses."""
     defined = _available(script)
     types = {name for each, names in defined.items() if not _is_function(each) for name in names}
     needed = {class_name, "*"}
@@ -30,12 +30,12 @@ def definitions(script: ast.Module, class_name: str) -> ast.Module:
         chosen.update(found)
         for each in found:
             needed |= _global_names(each)
-            needed |= _quoted_words(each) & types  # An annotation may be a text.
+            needed |= _quoted_words(each) & types  # An annotation may be a string.
     return ast.Module([each for each in script.body if each in chosen], type_ignores=[])
 
 
 def _available(script: ast.Module) -> dict[ast.stmt, set[str]]:
-    """Return the definitions of the script, each with the names that it binds. "*" stands for one that all need."""
+    """Map each top-level statement to the names that it defines. "*" marks a statement that is always needed."""
     found: dict[ast.stmt, set[str]] = {}
     constructors: set[str] = set(_CONSTRUCTORS)
     known = set(dir(builtins)) | {"__file__"}
@@ -64,7 +64,7 @@ def _constant_names(statement: ast.stmt, constructors: set[str], known: set[str]
     nodes = list(ast.walk(statement))
     called = {ast.unparse(each.func).rpartition(".")[2] for each in nodes if isinstance(each, ast.Call)}
     bound = {each.id for each in nodes if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
-    # From Python 3.12 on, the variables of a comprehension count as global names, too.
+    # Since Python 3.12, comprehension variables also count as global names.
     has_known_names = is_alias or _global_names(statement) <= known | bound
     return bound if called <= constructors and has_known_names else set()
 
@@ -79,7 +79,7 @@ def _is_function(statement: ast.stmt) -> bool:
 
 
 def _global_names(statement: ast.stmt) -> set[str]:
-    """Return the names that a statement may look up in its module. The variables of functions are not among them."""
+    """Return the names that a statement may look up in its module, excluding function locals."""
     names = set()
     scopes = [symtable.symtable(ast.unparse(statement), "script", "exec")]
     for scope in scopes:

@@ -1,4 +1,4 @@
-"""A node of a test's cluster. It can be killed, and it shows whether it has work left."""
+"""The node class for test clusters, which can be killed and can report whether it has pending work."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ from raftcluster.transport.certificates import Minted, issue
 
 
 def sign_in_process(cluster_id: str, generation: int, requests: Mapping[str, bytes], manifest: bytes) -> Minted:
-    """Issue certificates in this process, as a `Signer`.
+    """A `Signer` that issues certificates in the current process.
 
-    A real node keeps the root key in a child process, which would be half the cost of a new cluster. The root key of a
-    test is no secret.
+    A real node keeps the root key in a child process, which would account for half the cost of creating a cluster. A
+    test's root key does not need to be kept secret.
     """
     return issue(cluster_id, generation, requests, manifest)
 
 
 class Position(NamedTuple):
-    """A node's place in the cluster at one moment. Nodes are named by their ids."""
+    """A snapshot of a node's Raft state and connectivity. Nodes are identified by id."""
 
     leader: str | None
     voters: frozenset[str]
     reached: frozenset[str]
-    """This node, and the nodes whose links it uses."""
+    """This node and the peers with which it has a usable link."""
     indexes: frozenset[int]
-    """The indexes of the last entry, the last durable entry and the last applied entry. An idle node has only one."""
+    """The indexes of the last, last durable and last applied entries. On an idle node, all three are equal."""
 
 
 class ControlledNode(Node):
-    """A `Node` that a `Cluster` can kill and look into. Any thread but the tick thread may call its methods."""
+    """A `Node` that a `Cluster` can kill and inspect. Usable from any thread except the tick thread."""
 
     def __init__(self, path: Path, surroundings: Surroundings, *, ready_seconds: float = 0, **settings: Any) -> None:
-        """Open the node as `Node.open` does, with the cluster's control over its time and its links."""
+        """Open the node like `Node.open`, with its cluster time and links controlled by `surroundings`."""
         self._surroundings = surroundings
         super().__init__(path, **settings)
         self._wait_until_open(ready_seconds)
 
     def kill(self) -> None:
-        """End the node as if its process were killed, without a hand-over, a last checkpoint or an event."""
+        """Stop the node as if its process had been killed: no leadership transfer, final checkpoint or event."""
         with self._closing:
             if not self._closed:
                 self._closed = True
@@ -53,15 +53,15 @@ class ControlledNode(Node):
                 self._undo.close()
 
     def position(self) -> Position:
-        """Return the node's present place in the cluster. If the node has stopped, this raises its error."""
+        """Return the node's current `Position`. If the node has stopped, raise its error."""
         return self._runtime.call(_position)
 
     def is_reconciled(self, ids: Set[str]) -> bool:
         """Return whether this node has no membership work left for the members `ids`.
 
-        That is so if they all vote or observe, no new generation of certificates is under way, and this node has
-        reported its program and holds only the keys that are in force. Otherwise this wakes the reconciler, to spare
-        its interval.
+        That is the case if each of them is a voter or an observer, no new certificate generation is in progress, and
+        this node has reported its features and holds only the active generation's keys. Otherwise, wake the reconciler
+        so that the test need not wait for its next run.
         """
         view = self.query("cluster", ClusterView.read)
         voters = ids - {each.node_id for each in view.live().values() if each.role == "observer"}
@@ -79,7 +79,7 @@ class ControlledNode(Node):
         return is_done
 
     def has_reported(self) -> bool:
-        """Return whether the cluster knows the features and migrations of this node's program."""
+        """Return whether the cluster knows the features and migrations of this node's application."""
         return self._has_reported(self.query("cluster", ClusterView.read))
 
     def _has_reported(self, view: ClusterView) -> bool:

@@ -1,7 +1,7 @@
-"""Describes a state machine by plain values, from which another process makes one like it.
+"""Recipes: plain-value descriptions from which another process can rebuild a state machine.
 
-That process imports the class by its name. A script, or a module that has not finished its import, is not run there,
-because it would run the test again. Only the `definitions` that the class needs are taken from its file.
+That process imports the class by name. It does not execute a script, or a module that is still being imported, because
+that would re-run the test. Instead, it extracts only the `definitions` that the class needs from the file.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftcluster.testing.definitions import definitions
 
 
 class Recipe(NamedTuple):
-    """Says how to make a state machine. Equal state machines have equal recipes."""
+    """Instructions for rebuilding a state machine. Equal state machines have equal recipes."""
 
     name: str
     tables: tuple[str, ...]
@@ -31,17 +31,17 @@ class Recipe(NamedTuple):
     file: str
     class_name: str
     is_script: bool
-    """True if importing the module might run the test again."""
+    """True if importing the module might re-run the test."""
     is_constructed: bool = True
-    """True if the class is called without arguments. Otherwise its `__init__` is left out."""
+    """True to call the class without arguments, False to create the instance without running `__init__`."""
     attributes: str = "{}"
-    """A literal of the attributes that the instance is then given."""
+    """A dict literal of the attributes to set on the new instance."""
     obstacle: str = ""
-    """Why no other process can make this state machine, with the remedy. It is empty if one can."""
+    """Why another process cannot rebuild this state machine, and the remedy. Empty if it can."""
 
 
 def recipe_of(machine: StateMachine) -> Recipe:
-    """Return the recipe for a state machine, with its attributes as they are now."""
+    """Return the recipe for a state machine, capturing its current attributes."""
     kind = type(machine)
     module = sys.modules.get(kind.__module__)
     file = getattr(module, "__file__", None) or ""
@@ -69,7 +69,7 @@ def recipe_of(machine: StateMachine) -> Recipe:
 
 
 def _name_in(module: ModuleType | None, kind: type) -> str:
-    """Return the name by which the module has the class. For one that `named` has made, that is its variable's."""
+    """Return the class's name within `module`. For a class created by `named`, that is the name of its variable."""
     if module is None or not kind.__qualname__.startswith("named("):
         return kind.__qualname__
     return next((name for name, value in vars(module).items() if value is kind), kind.__qualname__)
@@ -101,11 +101,11 @@ def _has_parameters(kind: type) -> bool:
         return True
 
 
-# The other process uses the following functions.
+# The following functions run in the replay process.
 
 
 def make_machine(recipe: Recipe) -> StateMachine:
-    """Make the state machine. This raises whatever the import of its module or its constructor raises."""
+    """Build the state machine from its recipe. Errors from importing its module or from its constructor propagate."""
     module = _load_definitions(recipe) if recipe.is_script else _import(recipe)
     kind = _find(module, recipe.class_name)
     if kind is None:
@@ -136,7 +136,7 @@ def _import(recipe: Recipe) -> ModuleType:
 
 
 def _load_definitions(recipe: Recipe) -> ModuleType:
-    """Return a module that has only those definitions of the script that the class needs."""
+    """Return a module that contains only the script's definitions that the recipe's class needs."""
     with open(recipe.file, "rb") as file:
         script = ast.parse(file.read(), recipe.file)
     outermost, _, _ = recipe.class_name.partition(".")

@@ -1,7 +1,7 @@
-"""Records what the program's own state machines do in a test's cluster, so that `replay` can have it repeated.
+"""Recording of the calls to the application's state machines in a test cluster, for use by `replay`.
 
-All nodes apply the same entries, so each entry is recorded from the node that finishes it first. The recording does
-not depend on the nodes' logs, which are cut, nor on which of them were stopped or got a snapshot.
+All nodes apply the same entries, so each entry is recorded from whichever node finishes it first. The recording is
+therefore independent of log compaction, and of which nodes were stopped or received a snapshot.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from raftcluster.objects import Replicated
 from raftcluster.testing.recipes import Recipe, recipe_of
 
 FIRST_ENTRY: Final = 2
-"""Every log begins with one entry that no node applies."""
+"""The index of the first applied entry. Every log starts with one entry that no node applies."""
 
 Writes = dict[tuple[str, bytes], bytes | None]
-"""Maps a table and a key to the last value that a call has written there. None stands for a deletion."""
+"""The last value that a call wrote to each (table, key). None means a deletion."""
 
 
 @dataclass(slots=True)
@@ -35,20 +35,20 @@ class MachineCall:
     """The packed command, or None for a tick."""
     time: int
     result: bytes = b""
-    """The packed result or error. A tick has none, because nodes do not keep it."""
+    """The packed result or error. Empty for a tick, whose result the nodes discard."""
     writes: Writes = field(default_factory=dict)
     is_kept: bool = True
-    """False if the node has undone the writes after the call, as it does if the result is too large."""
+    """False if the node rolled back the writes after the call, as it does when the result is too large."""
 
 
 class NotingTables:
-    """A state machine's tables, which note what is written to them."""
+    """A proxy for a state machine's tables that records all writes."""
 
     def __init__(self, tables: Tables) -> None:
         self.real = tables
         self.writes: Writes = {}
         self.has_undone = False
-        """If this is True, some of the `writes` have been undone, so only their rows are right and not their values."""
+        """True if some `writes` were rolled back. Their keys are then still valid, but their values may not be."""
 
     def undo_writes(self, kept: int) -> None:
         real: Any = self.real
@@ -68,7 +68,7 @@ class NotingTables:
 
 
 def perform(machine: Any, command: Value, tables: NotingTables, call: MachineCall) -> Value:
-    """Call the machine's `apply` or `tick`, and note the outcome in `call`. Returns or raises as they do."""
+    """Call the machine's `apply` or `tick` and record the outcome in `call`. Results and errors pass through."""
     tables.writes = {}
     tables.has_undone = False
     try:
@@ -87,27 +87,28 @@ def perform(machine: Any, command: Value, tables: NotingTables, call: MachineCal
 
 
 def _failure(error: BaseException) -> operations.Result:
-    """Return the result that a node stores for a command that has raised `error`."""
+    """Return the result that a node stores for a command that raised `error`."""
     if isinstance(error, Rejected):
-        with suppress(Exception):  # A subclass may lack the texts.
+        with suppress(Exception):  # A subclass may lack the message attributes.
             return operations.rejection(error)
     return [operations.FAILED, type(error).__name__]
 
 
 class Recording:
-    """The calls of one cluster. The tick threads of its nodes add to it, and any thread may read it."""
+    """The recorded state machine calls of one cluster. Written by the nodes' tick threads, readable from any thread."""
 
     def __init__(self) -> None:
         self._entries: dict[int, list[MachineCall]] = {}
 
     def add(self, index: int, calls: list[MachineCall]) -> None:
-        """Keep the calls of the log entry at `index`, unless another node was first."""
+        """Store the calls of the log entry at `index`, unless another node already did."""
         self._entries.setdefault(index, calls)
 
     def calls(self) -> tuple[list[MachineCall], bool]:
-        """Return the calls in the order of the log, and whether these are all.
+        """Return the calls in log order, and whether the list is complete.
 
-        They end before an entry that was applied only by nodes which the test has opened outside its `Cluster`.
+        The list stops at the first gap: an entry that was applied only by nodes that the test opened outside its
+        `Cluster`.
         """
         entries = self._entries.copy()
         indexes: Iterator[int] = takewhile(entries.__contains__, count(FIRST_ENTRY))
@@ -116,27 +117,27 @@ class Recording:
 
 
 class NodeRecorder:
-    """Adds to a `Recording` what one node applies, from its start to its end. It runs on that node's tick thread."""
+    """Adds one node's state machine calls to a `Recording`, for as long as the node runs. Runs on its tick thread."""
 
     def __init__(self, recording: Recording) -> None:
         self._recording = recording
+        # Calls of the entry currently being applied.
         self._calls: list[MachineCall] = []
-        """The calls of the entry that is being applied."""
+        # The last call's tables, held until we know whether its writes were kept.
         self._last_tables: Tables | None = None
-        """The tables of the last call, until it is known whether its writes were kept."""
 
     def wrap(self, machine: StateMachine) -> Any:
-        """Return a state machine that does what `machine` does, and is recorded."""
+        """Return a wrapper around `machine` that records its calls."""
         return _RecordedMachine(machine, self)
 
     def begin(self, call: MachineCall, tables: Tables) -> None:
-        """Add a call that is about to run on these tables."""
+        """Record a call that is about to run on `tables`."""
         self._note_whether_kept()
         self._calls.append(call)
         self._last_tables = tables
 
     def on_entry(self, index: int) -> None:
-        """Hand over the calls of an entry that the node has finished. One that has stopped the node never gets here."""
+        """Store the calls of an entry that the node finished applying. Not called if the entry stopped the node."""
         self._note_whether_kept()
         self._recording.add(index, self._calls)
         self._calls = []
@@ -150,7 +151,7 @@ class NodeRecorder:
 
 
 class _RecordedMachine:
-    """One of the program's state machines, whose calls go to a `NodeRecorder`."""
+    """A wrapper around an application state machine that reports its calls to a `NodeRecorder`."""
 
     def __init__(self, machine: StateMachine, recorder: NodeRecorder) -> None:
         self._machine = machine

@@ -1,10 +1,11 @@
-"""Has other processes repeat the commands of a test's cluster, to find those that would differ between real hosts.
+"""Nondeterminism detection: replays a test cluster's commands in other processes and compares the outcomes.
 
-The nodes of a `Cluster` share one process, and with it the hash seed, the clock, the time zone and the process id. So
-one process that has others of these repeats all calls of the `recording`. Usually it agrees, and that is all.
+The nodes of a `Cluster` share one process, and therefore the hash seed, clock, time zone and process id, all of which
+differ between real hosts. We replay all calls in the `recording` in one process where these are different. Usually the
+outcomes match, and we are done.
 
-If it does not agree, the cause may also be the test: it may have patched a constant, which the other process does not
-know. So further processes are asked. A command is blamed only if they differ from each other.
+A mismatch may also be caused by the test, for example if it patched a constant that the replay process sees unpatched.
+So we replay in more processes, and blame a command only if those processes disagree with each other.
 """
 
 from __future__ import annotations
@@ -30,14 +31,16 @@ from raftcluster.testing.recording import MachineCall, Recording
 from raftcluster.testing.replayer import Deviation, ReplayAnswer, read_answer, write_job
 
 PROCESSES: Final = 4
-"""At most this many processes are asked. If a set of two has another order in the first, 7 of 8
-replays confirm that."""
+"""Maximum number of replay processes.
+
+If a two-element set iterates in a different order in the first process, the others confirm it 7 times out of 8.
+"""
 START_SECONDS: Final = 60.0
-"""A process may take this long, in addition to the time for which the cluster has existed."""
+"""Time allowed for a replay process, in addition to the cluster's lifetime so far."""
 AHEAD_SECONDS: Final = ((400 * 24 + 7) * 60 + 31) * 60 + 17
-"""Clocks that are so far ahead have another year, month, day, weekday, hour, minute and second."""
+"""Clock offset for the replay, chosen to change the year, month, day, weekday, hour, minute and second."""
 ZONE_MINUTES: Final = 13 * 60 + 30
-"""The other time zone is so far from this one. In one of the two directions that is another day."""
+"""Time zone offset for the replay. In one of the two directions, it also changes the date."""
 
 _PROGRAM: Final = """import json, sys
 from pathlib import Path
@@ -46,37 +49,38 @@ sys.path[:], sys.argv[:] = json.loads(sys.stdin.read())
 from raftcluster.testing.replayer import main
 main(Path(job), Path(answer), int(ahead))
 """
-"""The other process gets the path and the arguments of this one, so that it imports the same modules alike."""
+"""The replay process's program. It copies our `sys.path` and `sys.argv`, so that imports behave the same."""
 
 
 class NotReplayed(UserWarning):
-    """`Cluster.check` could not compare a state machine with another process. The message says why.
+    """`Cluster.check` could not replay a state machine in another process. The message says why.
 
-    The nodes were still compared with each other. This warning is only shown, even if warnings are turned into errors.
+    The nodes were still compared with each other. This warning is displayed but never raised, even if warnings are
+    configured as errors.
     """
 
 
 class _Host(NamedTuple):
-    """The surroundings of one process."""
+    """The clock offset and environment variables of one replay process."""
 
     seconds_ahead: int
     variables: dict[str, str]
 
 
 class ReplayOutcome(NamedTuple):
-    """What a replay has found."""
+    """The result of a replay."""
 
     findings: list[str]
-    """A line for the first call of each command that differs between processes, in the order of the log."""
+    """One line per command that differs between processes, describing its first such call, in log order."""
     omissions: list[str]
-    """A line for each thing that could not be compared."""
+    """One line for each thing that could not be compared."""
 
     def warn(self) -> None:
-        """Show each omission as a `NotReplayed` to the caller of `Cluster.check`."""
+        """Issue a `NotReplayed` warning for each omission, attributed to the caller of `Cluster.check`."""
         for text in self.omissions:
             try:
                 warnings.warn(text, NotReplayed, stacklevel=3)
-            except NotReplayed as warning:  # A test that has passed before there were replays must still pass.
+            except NotReplayed as warning:  # Tests that passed before replays were introduced must still pass.
                 warnings.showwarning(warning, NotReplayed, __file__, 0, line="")
 
 
@@ -86,11 +90,11 @@ class ClusterReplay:
     def __init__(self) -> None:
         self.recording = Recording()
         self._began = time.monotonic()
+        # Number of calls already replayed without a finding. They are not replayed again.
         self._agreed = 0
-        """This many calls were replayed without a finding, and need not be again."""
 
     def run(self) -> ReplayOutcome:
-        """Replay the calls that are new. No process is started if none of them has run the program's own code."""
+        """Replay the calls since the last clean replay. Starts no process unless one of them ran application code."""
         calls, is_whole = self.recording.calls()
         own = [call for call in calls[self._agreed :] if not _is_librarys(call)]
         obstacles = {call.recipe.class_name: call.recipe.obstacle for call in own if call.recipe.obstacle}
@@ -107,7 +111,7 @@ class ClusterReplay:
         return outcome
 
     def _ask(self, calls: list[MachineCall], outcome: ReplayOutcome) -> list[ReplayAnswer]:
-        """Ask processes until each deviation of the first is confirmed. If one fails, that is added to `outcome`."""
+        """Run replay processes until every deviation in the first is confirmed. Record a failure in `outcome`."""
         answers: list[ReplayAnswer] = []
         seconds = START_SECONDS + time.monotonic() - self._began
         with tempfile.TemporaryDirectory(prefix="raftcluster-replay-") as folder:
@@ -125,7 +129,7 @@ class ClusterReplay:
 
 
 def _hosts() -> Iterator[_Host]:
-    """Yield the surroundings of each process. Only the first has another clock and time zone than the nodes."""
+    """Yield the environment for each replay process. Only the first has a different clock and time zone."""
     seeds = [str(seed) for seed in range(1, PROCESSES + 2) if str(seed) != os.environ.get("PYTHONHASHSEED")]
     yield _Host(AHEAD_SECONDS, {"PYTHONHASHSEED": seeds[0], "TZ": _other_zone()})
     for seed in seeds[1:PROCESSES]:
@@ -133,7 +137,7 @@ def _hosts() -> Iterator[_Host]:
 
 
 def _other_zone() -> str:
-    """Return a value for TZ with another hour, and if possible another day. It needs no database of time zones."""
+    """Return a TZ value with a different hour, and if possible a different date. Needs no time zone database."""
     now = time.localtime()
     step = ZONE_MINUTES if now.tm_hour >= 12 else -ZONE_MINUTES
     east = now.tm_gmtoff // 60 + step
@@ -144,7 +148,7 @@ def _other_zone() -> str:
 
 
 def _run_process(job: Path, answer: Path, host: _Host, seconds: float) -> str:
-    """Have a new interpreter write its `answer` to the `job`. Return what has gone wrong, or an empty text."""
+    """Run `job` in a new interpreter, which writes to `answer`. Return an error message, or "" on success."""
     arguments = [str(job), str(answer), str(host.seconds_ahead)]
     output = answer.with_suffix(".output")
     try:
@@ -169,7 +173,7 @@ def _run_process(job: Path, answer: Path, host: _Host, seconds: float) -> str:
 
 
 def _is_confirmed(position: int, answers: list[ReplayAnswer]) -> bool:
-    """Return whether the processes differ from each other in the call at `position`."""
+    """Return whether the replay processes disagree with each other on the call at `position`."""
     first, *others = (answer.deviations.get(position) for answer in answers)
     return any(each != first for each in others)
 
@@ -201,13 +205,13 @@ def _object_command(call: MachineCall) -> tuple[str, Value] | None:
 
 
 def _is_librarys(call: MachineCall) -> bool:
-    """Return whether this is one of the commands that the library sends to each object, such as an announcement."""
+    """Return whether `call` is an internal command that the library sends to each object, such as an announcement."""
     command = _object_command(call)
     return command is not None and command[0].startswith(".")
 
 
 def _describe_call(call: MachineCall) -> tuple[str, str]:
-    """Return the name of the method that was called, and the call with its arguments, which may be shortened."""
+    """Return the called method's name, and a description of the call with its (possibly shortened) arguments."""
     kind = call.recipe.class_name
     match _object_command(call):
         case (method, dict(arguments)):

@@ -1,7 +1,7 @@
-"""The other process of a replay. It repeats recorded calls, and notes those that have another outcome here.
+"""The replay subprocess, which re-runs recorded calls and reports those with a different outcome.
 
-Each call runs on the tables that the nodes had before it, because the recorded writes are applied, and not those of
-this process. So one command that differs does not make the later ones differ.
+Each call runs against the tables as the nodes had them before that call, because we apply the recorded writes rather
+than our own. One deviating command therefore does not cause later ones to deviate.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ class Deviation(NamedTuple):
 
 
 class ReplayAnswer(NamedTuple):
-    """What one process has found."""
+    """The results from one replay process."""
 
     deviations: dict[int, Deviation]
     """The calls that differ, by their position in the recording."""
     obstacles: dict[str, str]
-    """The reason for each class that could not be made, by its name."""
+    """Why a state machine class could not be rebuilt, by class name."""
 
 
 def write_job(file: Path, calls: list[MachineCall], first: int) -> None:
-    """Write the job to replay `calls` from the position `first` on. Those before it only fill the tables."""
+    """Write a job that replays `calls` starting at position `first`. Earlier calls only populate the tables."""
     numbers = {recipe: number for number, recipe in enumerate(dict.fromkeys(call.recipe for call in calls))}
     rows = [
         [numbers[each.recipe], each.command, each.time, each.result, _plain(each.writes), each.is_kept]
@@ -64,7 +64,7 @@ def _write_answer(file: Path, answer: ReplayAnswer) -> None:
 
 
 def read_answer(file: Path) -> ReplayAnswer:
-    """Return the answer that `main` has written."""
+    """Read the answer file that `main` wrote."""
     rows, obstacles = _read(file)
     deviations = {position: Deviation(result, _from_plain(writes)) for position, result, writes in rows}
     return ReplayAnswer(deviations, obstacles)
@@ -84,12 +84,12 @@ def _from_plain(rows: Value) -> Writes:
 
 
 def main(job: Path, answer: Path, seconds_ahead: int) -> None:
-    """Do the job with the clocks so far ahead, write the answer, and end the process."""
+    """Run `job` with the clocks advanced by `seconds_ahead`, write the results to `answer`, and exit the process."""
     calls, first = _read_job(job)
     empty_store = LmdbTableStore(answer.with_suffix(".tables"))
     move_clocks(seconds_ahead)
     _write_answer(answer, _replay(calls, first, Overlay(empty_store)))
-    os._exit(0)  # The program's modules may have started threads, or have registered work for the exit.
+    os._exit(0)  # The application's modules may have started threads or registered exit handlers.
 
 
 def _replay(calls: list[MachineCall], first: int, overlay: Overlay) -> ReplayAnswer:
@@ -108,7 +108,7 @@ def _replay(calls: list[MachineCall], first: int, overlay: Overlay) -> ReplayAns
             own = MachineCall(recorded.recipe, recorded.command, recorded.time)
             command = None if own.command is None else unpack(own.command, limit_bytes=len(own.command))
             overlay.begin()
-            with suppress(BaseException):  # The error is noted as the call's result.
+            with suppress(BaseException):  # The error is recorded as the call's result.
                 perform(machines[own.recipe], command, tables, own)
             overlay.rollback()
             writes = _differing_rows(own.writes, recorded.writes, tables.real)
@@ -122,7 +122,7 @@ def _replay(calls: list[MachineCall], first: int, overlay: Overlay) -> ReplayAns
 
 
 def _differing_rows(own: Writes, recorded: Writes, before: Tables) -> Writes:
-    """Return the rows that two calls leave differently. The order of their writes does not matter."""
+    """Return the rows whose final values differ between two calls, regardless of the order of the writes."""
     old = {row: before.get(*row) for row in own.keys() | recorded.keys()}
     return {row: value for row, value in (old | own).items() if value != recorded.get(row, old[row])}
 
