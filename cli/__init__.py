@@ -1,4 +1,4 @@
-"""The command line.
+"""The `raftcluster` command-line interface.
 
-Begin with `main`, which lists the commands. `common` has their shared options, and `output` prints results.
+The entry point is `main`, which lists the commands. `common` defines their shared options, and `output` prints results.
 """

@@ -1,4 +1,4 @@
-"""`python -m raftcluster.cli`: the command `raftcluster`, where its script is not installed."""
+"""Entry point for `python -m raftcluster.cli`, for use where the `raftcluster` script is not installed."""
 
 from raftcluster.cli.main import main
 

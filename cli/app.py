@@ -1,7 +1,7 @@
-"""The option `--app MODULE:NAME`, which gives a command the state machines and extensions of a program.
+"""The `--app MODULE:NAME` option, which loads an application's state machines and extensions.
 
-NAME is a dict with the program's arguments for `Node.open`, or for short one class or a list of classes. `app_module`
-finds the MODULE.
+NAME refers to a dict with the application's arguments for `Node.open` or, as a shorthand, to a class or a list of
+classes. `app_module` locates and imports MODULE.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
 
 KEYS: Final = ("machines", "extensions", "features", "product")
-"""These arguments of `Node.open` describe a program, and so are the same on all its hosts."""
+"""The arguments of `Node.open` that describe an application, and are therefore the same on all its hosts."""
 
 _FORMS: Final = (
     "name a replicated class, an extension, a list of these, "
@@ -42,13 +42,14 @@ app_option = click.option(
 
 
 def load_app(app: str | None, *keys: str) -> dict[str, Any]:
-    """Import what `--app` names, and return it as keyword arguments for the library.
+    """Import the object that `--app` names, and return it as keyword arguments for the library.
 
-    Without `app`, the program of the service is imported, if the command works on the service's data directory.
+    If `app` is None and the command operates on the service's data directory, the service's application is imported
+    instead.
 
     Args:
         app: The value of the option.
-        keys: Those of `KEYS` that the caller wants. By default it gets all that the program gives.
+        keys: The subset of `KEYS` to return. By default, everything that the application provides is returned.
 
     Raises:
         Rejected: The module cannot be imported, or has nothing usable under that name.
@@ -65,12 +66,12 @@ def load_app(app: str | None, *keys: str) -> dict[str, Any]:
 
 
 def how_to_start(app: str | None) -> str:
-    """Return the words that say how to start the node in the current data directory."""
+    """Return instructions for starting the node in the current data directory."""
     return Launcher.find(data_directory(), app=app or "").how_to("start")
 
 
 def as_typed(app: str | None) -> str:
-    """Return the option with a space before it, for the end of a command line; "" if it was not given."""
+    """Return " --app VALUE" for appending to a command line, or "" if the option was not given."""
     return "" if app is None else f" --app {shlex.quote(app)}"
 
 
@@ -81,11 +82,11 @@ def _load_app_of_service(keys: tuple[str, ...]) -> dict[str, Any]:
     if not app:
         return {}
     if is_path(app.rpartition(":")[0]):
-        app = os.path.join(os.sep, app)  # The service runs in the root folder, and not in that of this command.
+        app = os.path.join(os.sep, app)  # The service's working directory is /, not ours.
     try:
         return load_app(app, *keys)
     except (Rejected, OSError, ValueError) as error:
-        # The service may have other rights and another PYTHONPATH. A command that needs the classes will say so.
+        # The service may have other permissions and PYTHONPATH. A command that needs the classes will report it.
         progress(f"warning: going on without the service's program {app!r}: {error}")
         return {}
 
@@ -98,13 +99,13 @@ def _attribute(module: ModuleType, name: str) -> object:
     own_parts = [key for key, kind in classes.items() if kind.__module__ == module.__name__ and _is_part(kind)]
     meant = difflib.get_close_matches(name, public, 1) or own_parts
     remedy = f"is {' or '.join(meant)} meant?" if meant else f"at the top level of the module, {_FORMS}"
-    # The file is named, because an installed module of the same name may have been found instead of the user's.
+    # Name the file, because an installed module may have shadowed the user's module of the same name.
     origin = getattr(module, "__file__", None) or "no file"
     raise Rejected(f"--app: the module {module.__name__} ({origin}) has no {name}", subject="app", remedy=remedy)
 
 
 def _checked(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]:
-    """Check the form of a program's dict. The library checks its state machines and extensions."""
+    """Validate the structure of an application's dict. The library validates its state machines and extensions."""
     for key in arguments:
         if key not in KEYS:
             remedy = f"its keys may be {', '.join(KEYS)}; the settings of a host are options of `serve`"
@@ -120,7 +121,7 @@ def _checked(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]:
 
 
 def _sorted_out(app: str, named: object) -> dict[str, Any]:
-    """Return the arguments for one class or instance, or for a list of them."""
+    """Split a class or instance, or a list of them, into the `machines` and `extensions` arguments."""
     machines = []
     extensions = []
     parts = named if isinstance(named, list | tuple) else [named]
@@ -136,7 +137,7 @@ def _sorted_out(app: str, named: object) -> dict[str, Any]:
 
 
 def _is_part(found: object) -> bool:
-    """Return True for a state machine, an extension, the class of either, and a `Migration`."""
+    """Return whether `found` is a state machine or an extension (class or instance), or a `Migration`."""
     is_machine = hasattr(found, "apply") if inspect.isclass(found) else all(hasattr(found, each) for each in REQUIRED)
     return is_machine or isinstance(found, Migration) or _is_extension(found)
 

@@ -1,8 +1,8 @@
-"""Finds and imports the MODULE of `--app MODULE:NAME`.
+"""Locating and importing the MODULE of `--app MODULE:NAME`.
 
-A name such as `shop.cluster` is searched where this Python has its packages. The current directory is not added to
-these, since root may run the command anywhere. A path such as `./limits.py` names its folder outright, and root
-imports from there only if nobody else can have put code into it.
+A name such as `shop.cluster` is looked up on the interpreter's normal import path. We do not add the current directory,
+since root may run the command from anywhere. A path such as `./limits.py` names its directory explicitly, and root
+imports from it only if no other user could have put code there.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ def import_app_module(place: str) -> ModuleType:
 
 
 def is_path(place: str) -> bool:
-    """Return True if a MODULE is the path of a file, and False if it is the name of a module."""
+    """Return True if `place` is a file path, False if it is a module name."""
     return place.endswith(".py") or os.sep in place
 
 
 def _import_file(place: str) -> ModuleType:
-    """Import a file under the name by which the program's other modules know it, which includes its packages."""
+    """Import a file under its fully qualified name, so that the application's other modules see the same module."""
     file = Path(os.path.realpath(os.path.expanduser(place)))
     if file.suffix != ".py":
         raise _refusal(f"{place} is not a Python file", "give the path of a file that ends in .py")
@@ -74,7 +74,7 @@ def _is_package(folder: Path) -> bool:
 
 def _import(name: str) -> ModuleType:
     try:
-        with redirect_stdout(sys.stderr):  # What the module prints must not get into the output of --json.
+        with redirect_stdout(sys.stderr):  # Keep the module's prints out of --json output.
             return import_module(name)
     except SystemExit as error:
         remedy = 'put what it does as a script below `if __name__ == "__main__":`'
@@ -100,13 +100,13 @@ def _not_found(name: str) -> Rejected:
 
 
 def _check_only_root_writes(folder: Path) -> None:
-    """Raise `Rejected` if another user could replace the modules in `folder`, or add one that is imported instead."""
+    """Raise `Rejected` if a non-root user could replace the modules in `folder`, or add one that shadows them."""
     for path in (folder, *_code_in(folder, set())):
         real = Path(os.path.realpath(path))
         for each in (real, *real.parents):
             found = each.stat()
             is_shared = found.st_mode & stat.S_IWOTH or (found.st_mode & stat.S_IWGRP and found.st_gid != 0)
-            # In a folder such as /tmp others can add entries, but cannot replace those of root.
+            # In a sticky directory such as /tmp, others can add entries but cannot replace root's.
             is_protected = each != real and found.st_mode & stat.S_ISVTX
             if found.st_uid != 0 or (is_shared and not is_protected):
                 remedy = "put the program into a folder that only root can change, or run the command as its owner"
@@ -114,7 +114,7 @@ def _check_only_root_writes(folder: Path) -> None:
 
 
 def _code_in(folder: Path, seen: set[str]) -> Iterator[Path]:
-    """Yield the modules, packages and cached code in `folder`, at any depth. `seen` ends circles of links."""
+    """Recursively yield the modules, packages and cached bytecode in `folder`. `seen` guards against symlink loops."""
     if (real := os.path.realpath(folder)) in seen:
         return
     seen.add(real)

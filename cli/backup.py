@@ -1,4 +1,4 @@
-"""Backups, and new clusters made from a backup or from the data of a surviving node."""
+"""The `backup`, `restore` and `recover` commands."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ from raftcluster.internal import limits
 
 file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 HELD_MESSAGES = "held messages"
-"""The key of the quarantine's files in the summary of a backup."""
+"""The key under which a backup's summary lists the quarantine's files."""
 
 
 class Backups(Commands):
-    """The group that accepts `backup FILE` as short for `backup write FILE`."""
+    """A command group that treats `backup FILE` as short for `backup write FILE`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Insert `write` where no subcommand is named."""
+        """Default to the `write` subcommand if none is given."""
         words = [each for each in args if each == "-" or not each.startswith("-")]
         if words and words[0] not in self.commands:
             args = ["write", *args]
@@ -94,14 +94,14 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
 
 
 def _warn_of_held_mail(remedy: str) -> None:
-    """Say that a backup without mail lacks the messages that the node holds now, if there are any."""
+    """If the node holds any messages, warn that a backup without mail does not include them."""
     with suppress(raftcluster.RaftclusterError):  # A cluster without mail has no quarantine.
         if count := control().quarantine.usage()["messages"]:
             progress(_without_mail(count, remedy))
 
 
 def _warn_of_mail_left_out(found: dict[str, Any]) -> None:
-    """Say which held messages were not meant to be in the backup that has this summary."""
+    """Warn about held messages that were deliberately omitted from the backup with the summary `found`."""
     count = found["rows"].get("quarantine.messages", 0)
     held = found["files"].get(HELD_MESSAGES)
     if held is None:
@@ -119,18 +119,18 @@ def _without_mail(count: int, remedy: str) -> str:
 
 
 def _describe_missing(summary: raftcluster.backup.Summary) -> str:
-    """Return which files a backup lacks although it was meant to have them, or an empty text."""
+    """Describe the files that a backup should contain but does not, or return "" if there are none."""
     return "; ".join(each.describe_missing(kind) for kind, each in summary.files.items() if each.missing)
 
 
 @contextmanager
 def _stored(file: Path) -> Iterator[Path]:
-    """Yield `file`, or for - a temporary copy of standard input, since a backup is verified before it is used."""
+    """Yield `file`, or a temporary copy of standard input for `-`, because a backup is verified before it is used."""
     if str(file) != "-":
         yield file
         return
     first = sys.stdin.buffer.read(limits.MIB)
-    # What is no backup is refused by its beginning.
+    # If the input is not a backup, its first chunk is enough to reject it.
     most = limits.SNAPSHOT_BYTES // limits.MIB if first.startswith(b"raftcluster backup ") else 0
     with TemporaryDirectory() as folder:
         copy = Path(folder, "standard-input")

@@ -1,4 +1,4 @@
-"""`raftcluster certs`: certificate generations, and joining without a network path."""
+"""`raftcluster certs`: certificate generations, and offline joins by exchanging files."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftcluster.internal.arguments import read_limited
 
 folder_argument = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path, file_okay=False))
 WAIT_SECONDS = 60.0
-"""More than all deadlines of a rotation together."""
+"""Timeout for a certificate rotation. Longer than the sum of all its deadlines."""
 POLL_SECONDS = 1.0
 
 
@@ -70,7 +70,7 @@ def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) ->
 
 
 def _wait(certificates: Any, number: int) -> None:
-    """Wait until the generation is in force, printing each step that takes longer than a second."""
+    """Wait until generation `number` is active, printing each step that takes longer than a second."""
     last, end = "", time.monotonic() + WAIT_SECONDS
     while time.monotonic() < end:
         try:

@@ -1,4 +1,4 @@
-"""Making a cluster, joining one, its status and its leader."""
+"""Commands that create or join a cluster, show its status, and transfer leadership."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ realm_option = click.option(
 
 
 def node_options(command: F) -> F:
-    """Add the options of a new node to a command.
+    """Add the options for a new node to a command.
 
-    The command gets them as `new`, a dict of the arguments that `init`, `join` and `restore` have in common.
+    The command receives them as `new`, a dict of the arguments common to `init`, `join` and `restore`.
     """
 
     @wraps(command)
@@ -95,7 +95,7 @@ def show_joined(joined: Any, app: str | None = None) -> None:
 
 
 def _reports_existing(name: str, cluster: str | None = None, mail: bool | None = None) -> bool:
-    """Print the result and return True if the directory has that node already. Without --node any name will do."""
+    """If the data directory already has this node, report that and return True. Without --node, any name matches."""
     is_named = click.get_current_context().get_parameter_source("node_name") != click.core.ParameterSource.DEFAULT
     if found := raftcluster.existing_node(data_directory(), name if is_named else None, cluster, mail=mail):
         output.no_change(found, f"{data_directory()} has the node {found['node']} of cluster {found['cluster']}")
@@ -209,7 +209,7 @@ def status(watch: bool) -> None:
     If something is wrong, the output begins with the cause and with numbered alternatives. Take the first one whose
     conditions hold. If no node answers, the output says whether it is stopped, cannot start, or hangs.
     """
-    # The node has the deadline of a call to say that it is held up, and its answer needs some time to arrive.
+    # A stalled node reports the stall only after the call timeout, so allow extra time for that answer to arrive.
     client = control(limits.CALL_SECONDS + _ANSWER_MARGIN)
     try:
         with explaining_errors():
@@ -223,7 +223,7 @@ def status(watch: bool) -> None:
     except RaftclusterError as error:
         if not output.is_json():
             _show_step(explained_step())
-            error.remedy = ""  # The step has said it.
+            error.remedy = ""  # The step already shows the remedy.
         raise
 
 
@@ -242,9 +242,9 @@ def transfer(node: str | None, reason: str) -> None:
 
 
 def _alarm_texts(status: NodeStatus) -> dict[str, str]:
-    """Return the alarms of all members, and those of this node that are too new to be among them.
+    """Return the messages of all members' alarms, plus local alarms that are too new to be among them.
 
-    While the next step is about another cause, the alarms have no remedies of their own, which would compete with it.
+    If the next step addresses a different cause, the alarms' own remedies are omitted so as not to compete with it.
     """
     alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
     codes = {each.code for each in alarms}
@@ -293,7 +293,7 @@ def _show_step(step: NextStep) -> None:
 
 
 def _show_status(status: NodeStatus) -> None:
-    """Print names instead of ids, and omit what only a bug report needs."""
+    """Print the status, with names instead of ids and without the details that only a bug report needs."""
     if step := status.get("next_step"):
         _show_step(step)
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])

@@ -1,4 +1,4 @@
-"""Shared by all commands: the data directory, errors, the types of arguments, options, input."""
+"""Helpers shared by all commands: the data directory, error handling, argument types, options and input."""
 
 from __future__ import annotations
 
@@ -35,22 +35,22 @@ from raftcluster.internal.progress import occasionally
 from raftcluster.internal.variables import read_variable
 
 TYPED_BYTES: Final = 64 * KIB
-"""A password, or a token with the comments before it, may be this long."""
+"""Maximum size of a password, or of a token including any comments before it."""
 
 
 DIRECTORY = "/var/lib/raftcluster"
 ERROR_KEYS: Final = "raftcluster.error-keys"
-"""Under this key of the context's `meta`, a command may leave further keys for the JSON of its error."""
+"""The key in the context's `meta` under which a command can store extra fields for its JSON error output."""
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 def data_directory() -> Path:
-    """Return the directory that the current command was given with -C."""
+    """Return the current command's data directory, as set by -C."""
     return Path(click.get_current_context().obj)
 
 
 def control(timeout: float | None = None) -> Client:
-    """Return the client of the node that runs there. Nothing is connected before the first call."""
+    """Return a client for the node in the data directory. It does not connect until the first call."""
     path = data_directory() / "control.sock"
     return Client(path) if timeout is None else Client(path, timeout=timeout)
 
@@ -70,7 +70,7 @@ json_option = click.option(
 
 
 class Command(click.Command):
-    """A command with the option --json."""
+    """A click command that accepts --json."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -78,17 +78,17 @@ class Command(click.Command):
 
 
 class Commands(click.Group):
-    """A command group that reports errors of the library in one line, with the error's exit code."""
+    """A command group that prints library errors on one line and exits with the error's exit code."""
 
     command_class = Command
     group_class = type
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command."""
+        """Run the subcommand, and report any `RaftclusterError` that it raises."""
         try:
             return super().invoke(ctx)
         except RaftclusterError as error:
-            # A command has no request id to repeat.
+            # CLI users have no request id to retry with.
             error.remedy = error.remedy.replace(SAME_ID, "the change may have been made: check before you repeat it")
             if output.is_json():
                 output.as_json({"error": error.as_dict() | ctx.meta.get(ERROR_KEYS, {})})
@@ -101,16 +101,16 @@ def fail(error: RaftclusterError) -> None:
     click.get_current_context().exit(error.exit_code)
 
 
-# ---- types of arguments
+# ---- argument types
 
 if TYPE_CHECKING:
     _ParamType = click.ParamType[Any]
 else:
-    _ParamType = click.ParamType  # It takes no subscript before click 8.4.
+    _ParamType = click.ParamType  # Not subscriptable before click 8.4.
 
 
 class Duration(_ParamType):
-    """Seconds, or numbers with units."""
+    """Parameter type for a duration: seconds, or numbers with units."""
 
     name = "duration"
 
@@ -122,7 +122,7 @@ class Duration(_ParamType):
 
 
 class Size(_ParamType):
-    """Bytes, or a number with K, M, G or T."""
+    """Parameter type for a size: bytes, or a number followed by K, M, G or T."""
 
     name = "size"
 
@@ -133,9 +133,9 @@ class Size(_ParamType):
 
 
 class Time(_ParamType):
-    """A time in ISO 8601 or as commands print it, a time of today, `today` or `yesterday`.
+    """Parameter type for a point in time, which is local unless it includes a time zone.
 
-    It is local unless it has a zone.
+    Accepts ISO 8601, the format that commands print, a time of day (meaning today), `today` and `yesterday`.
     """
 
     name = "time"
@@ -159,7 +159,7 @@ def _to_time(text: str) -> datetime:
         return datetime.fromisoformat(re.sub(" (?=[+-])", "", text))
     if zone in ("UTC", "GMT", "Z"):
         return datetime.fromisoformat(rest).replace(tzinfo=UTC)
-    for fold in (0, 1):  # An hour occurs twice when summer time ends.
+    for fold in (0, 1):  # An hour occurs twice when daylight saving time ends.
         local = datetime.fromisoformat(rest).replace(fold=fold).astimezone()
         if f"{local:%Z}".upper() == zone:
             return local
@@ -167,7 +167,7 @@ def _to_time(text: str) -> datetime:
 
 
 class Since(Time):
-    """A duration before now, or a time."""
+    """Parameter type for a point in time, given as an age (a duration before now) or as a `Time`."""
 
     name = "duration|time"
     examples = f"30m, 2d, {Time.examples}"
@@ -180,7 +180,7 @@ class Since(Time):
 
 
 class Address(_ParamType):
-    """HOST:PORT, with an IPv6 address in brackets."""
+    """Parameter type for HOST:PORT. An IPv6 address goes in brackets."""
 
     name = "host:port"
 
@@ -204,13 +204,13 @@ class VariableOption(click.Option):
     """An option whose environment variable may end in a comment."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
-        """Return the text that click is to convert, or None if the variable is empty."""
+        """Return the environment variable's value for click to convert, or None if it is empty."""
         value = read_variable(str(self.envvar))
         if not value.strip():
             return None
         if not self.is_flag:
             return value
-        # The versions of click differ in the words that they take for a flag, but all know 1 and 0.
+        # click versions differ in the words they accept for a flag, but all accept 1 and 0.
         is_on = to_switch(value)
         if is_on is None:
             raise click.BadParameter(f"{self.envvar}={value!r} is neither yes nor no; {SWITCH_REMEDY}", ctx, self)
@@ -218,7 +218,7 @@ class VariableOption(click.Option):
 
 
 def options(*each: Callable[[F], F]) -> Callable[[F], F]:
-    """Combine several options into one decorator, in the order of the help."""
+    """Combine several option decorators into one. The help lists the options in the given order."""
 
     def decorate(command: F) -> F:
         for option in reversed(each):
@@ -260,7 +260,7 @@ def author() -> str:
 
 
 def json_or_text(value: str) -> Any:
-    """Return the value that `value` is as JSON (`5`, `true`, `"5"`, `[1, 2]`), otherwise the text itself."""
+    """Parse `value` as JSON (`5`, `true`, `"5"`, `[1, 2]`), or return it unchanged if it is not valid JSON."""
     try:
         return json.loads(value)
     except (ValueError, RecursionError):
@@ -278,9 +278,9 @@ def secret(what: str) -> str:
 
 
 def read_token() -> str:
-    """Read an invitation's token from a prompt, or from standard input.
+    """Read an invitation token from a prompt or from standard input.
 
-    There it is the first line that is neither empty nor a comment.
+    On standard input, the token is the first line that is neither empty nor a comment.
     """
     if sys.stdin.isatty():
         return secret("token")
@@ -288,7 +288,7 @@ def read_token() -> str:
     while len(content) <= TYPED_BYTES:
         piece = cast(BufferedReader, sys.stdin.buffer).read1(TYPED_BYTES)  # The writer may keep the pipe open.
         content += piece
-        # In UTF-16 a piece can end in the middle of the line end.
+        # In UTF-16, a chunk can end in the middle of a newline.
         lines = to_text(content).replace("\ufffd", "").split("\n")
         complete_lines = lines[:-1] if piece else lines
         for line in complete_lines:
@@ -305,12 +305,12 @@ def _too_long(what: str) -> Rejected:
 
 
 def progress(text: str) -> None:
-    """Print a line about a command under way."""
+    """Print a progress message or warning to standard error."""
     output.echo(text, err=True)
 
 
 def terminal_progress() -> Callable[[str], None]:
-    """Return a function that prints a line of progress now and then, at a terminal only: cron would mail it."""
+    """Return a rate-limited progress printer. It prints only to a terminal, because cron would mail the output."""
     return occasionally(progress) if sys.stderr.isatty() else lambda text: None
 
 
@@ -320,7 +320,7 @@ def confirmed(name: str | None) -> str:
 
 
 def pages(fetch: Callable[[str], Mapping[str, Any]], field: str) -> Iterator[dict[str, Any]]:
-    """Yield all records of a call that returns them page by page, in `field`, with the start of the next page."""
+    """Yield the records of all pages. `fetch(cursor)` returns a page with records in `field` and a `next` cursor."""
     after = ""
     while True:
         page = fetch(after)
@@ -331,6 +331,6 @@ def pages(fetch: Callable[[str], Mapping[str, Any]], field: str) -> Iterator[dic
 
 
 def until_interrupted() -> None:
-    """Let Ctrl-C end this command at once and with success: it only reads and has nothing to clean up."""
+    """Make Ctrl-C exit immediately with status 0. For read-only commands, which have nothing to clean up."""
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGINT, lambda *_: os._exit(0))

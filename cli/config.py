@@ -1,4 +1,4 @@
-"""`raftcluster config`: one configuration for the whole cluster."""
+"""`raftcluster config`: the cluster-wide configuration."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ _JSON_START = re.compile(
     rf"{_GAP}\{{{_GAP}(?:{_QUOTE}|\w+:\s|$)"
     rf"|{_GAP}(?:\[{_GAP})+(?:{_QUOTE}|\{{|(?:-?\d+(?:\.\d+)?|true|false|null)\s*(?:,|$)|$)"
 )
-"""The start of an object or list, even with comments or wrong quotes; not `[section]`, `[192.0.2.1]:25` or `{name}`."""
+"""Matches the start of a JSON object or list, even one with comments or the wrong quotes.
+
+Does not match `[section]`, `[192.0.2.1]:25` or `{name}`.
+"""
 _FILE = re.compile(r"(?:nodes/[^/]+/)?files/")
 _VALUE_LIMIT = f"a value has at most {config_limits.CONFIG_VALUE_BYTES} bytes"
 
@@ -52,7 +55,7 @@ prefix_option = click.option("--prefix", default="", help="Only keys that begin 
 
 
 class Moment(Time):
-    """A revision (int), or a time in seconds since the epoch (float)."""
+    """Parameter type for a revision (int), or a time in seconds since the epoch (float)."""
 
     name = "revision|time"
     examples = f"17, {Time.examples}"
@@ -63,7 +66,7 @@ class Moment(Time):
 
 
 def to_revision(moment: float) -> int:
-    """Return the revision at a `Moment`."""
+    """Convert a `Moment` to the revision that was current at that point."""
     return moment if isinstance(moment, int) else control().config.revision_at(moment)
 
 
@@ -103,7 +106,7 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
         raise RaftclusterError(f"{key} is not set", subject=key)
     value = _shown(found["value"], key)
     text = value if isinstance(value, str) else output.one_line(value)
-    # Without `color`, click drops escape sequences on the way to a file.
+    # Without `color`, click strips escape sequences when writing to a file.
     output.result(found, lambda _: output.echo(text, nl=not (raw or text.endswith("\n")), color=True))
 
 
@@ -167,11 +170,11 @@ def set_(
 
 
 def _as_registered(key: str, text: str, parsed: Any) -> Any:
-    """Return the value in the type that the embedding program has registered for the key.
+    """Convert a value to the type that the application registered for `key`.
 
-    So `450` may be text, and `off` may be false.
+    For example, `450` may become a string, and `off` may become False.
     """
-    if key.startswith("local/"):  # These have no schema, and one of the node's own is a switch.
+    if key.startswith("local/"):  # Local keys have no schema, but one built-in key is a boolean.
         return to_switch(text, parsed) if key == "local/maillog/enabled" else parsed
     kinds = {
         f"{each['prefix']}/{name}": kind.get("type")
@@ -198,7 +201,7 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
 
 
 def _parse(text: str, name: str) -> Any:
-    """Return the value of JSON, or the text itself if it does not begin as JSON."""
+    """Parse `text` as JSON, or return it unchanged if it does not look like JSON. Malformed JSON raises `Rejected`."""
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:
@@ -322,7 +325,7 @@ def applied() -> None:
     """
     client = control()
     output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
-    # If a node's own process applies the configuration, the errors of its workers are only in its alarm.
+    # If a node's own process applies the configuration, its workers' errors appear only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
         if alarm["code"] == "config":
             output.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)

@@ -1,4 +1,4 @@
-"""`raftcluster destroy`: ends the cluster, and follows the teardown until nothing of this node is left."""
+"""`raftcluster destroy`: destroys the cluster, and follows the teardown until this node is completely removed."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def destroy(
 
 
 def _bury(data: bytes) -> str:
-    """Tear this node down: through its process if it runs, otherwise in its directory."""
+    """Tear down this node using the tombstone `data`: through the running node, or else directly on disk."""
     try:
         return str(control().bury(data))
     except NotRunning:

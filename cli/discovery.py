@@ -1,4 +1,4 @@
-"""Finding and checking the hosts that are to become nodes: `discover`, `add`, `preflight`."""
+"""Commands that find and check prospective nodes: `discover`, `add` and `preflight`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftcluster.internal.arguments import read_limited, to_text
 from raftcluster.internal.limits import MIB
 
 HOST_LIST_BYTES: Final = 1 * MIB
-"""A file of host names may be this large."""
+"""Maximum size of a file of host names."""
 
 
 source_options = options(
@@ -52,10 +52,10 @@ def _complete_host(_ctx: click.Context, _param: click.Parameter, begun: str) -> 
 
 
 def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) -> F:
-    """Give a command the argument HOSTS, and the options to find hosts and log in to them.
+    """Add the HOSTS argument, and the options for finding and logging in to hosts, to a command.
 
-    The command gets `wanted`, and `how`: the other arguments of `browse` and `examine`. At a terminal `prompt` asks
-    for hosts if none are given; if its answer is empty, they are discovered.
+    The command receives `wanted` and `how`, a dict of the other arguments for `browse` and `examine`. If no hosts are
+    given at a terminal, `prompt` asks for them, and an empty answer enables discovery.
     """
 
     @wraps(command)
@@ -219,7 +219,7 @@ def _show_checked(checked: raftcluster.Checked) -> None:
 
 
 def _show_remarks(remarks: Mapping[str, Sequence[str]], candidates: Iterable[Any]) -> None:
-    """Print remarks of the sources, and where they contradict each other, on standard error."""
+    """Print the providers' remarks, and any conflicts between them, to standard error."""
     conflicts = {each.name: each.conflicts for each in candidates}
     for name, texts in [*remarks.items(), *conflicts.items()]:
         for text in texts:
@@ -227,7 +227,7 @@ def _show_remarks(remarks: Mapping[str, Sequence[str]], candidates: Iterable[Any
 
 
 def _is_confirmed(found: raftcluster.Survey) -> bool:
-    """Ask at the terminal whether to take all discovered hosts; without a terminal none is taken."""
+    """Ask whether to use all discovered hosts. Without a terminal, decline."""
     if not output.is_json():
         _show_survey(found)
     if not found.wanted:

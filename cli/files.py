@@ -1,4 +1,4 @@
-"""`raftcluster files`: the same tables on every mail host."""
+"""`raftcluster files`: Postfix tables shared by all mail hosts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftcluster.internal.file_status import exists
 from raftcluster.mail.files import limits as files_limits
 
 _SHOWN_DOUBTS = 10
-"""A change warns about this many doubtful lines at most."""
+"""Maximum number of suspicious lines to warn about per change."""
 _MEANINGS = {
     "late": "it has not answered in time; see `raftcluster files list`",
     "down": "it catches up when it is back",
@@ -88,7 +88,7 @@ def edit(name: str, **how: Any) -> None:
         with Path(path).open("rb") as file:
             text = _read(name, file, force=how["force"])
         if is_new and text == found["text"]:
-            how["node"] = None  # An editor that is left without a change must not part the host from the others.
+            how["node"] = None  # Quitting the editor without changes must not create a per-host version.
             is_new = False
         change = _put(name, text, how, expect_revision=0 if is_new else found["revision"])
     except BaseException as error:
@@ -195,7 +195,7 @@ def _read(name: str, file: BinaryIO, *, force: bool) -> str:
 
 
 def _stored_text(name: str, node: str | None, revision: int | None = None) -> str:
-    """Return the text of a file, which is empty if there is no such file."""
+    """Return the stored text of a shared file, or "" if there is no such file."""
     try:
         return str(control().files.read(name, node=node, revision=revision)["text"])
     except Rejected as error:
@@ -223,7 +223,7 @@ def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str
 
 
 def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored") -> None:
-    """Print one change or several, and fail if a host that runs has not written one."""
+    """Print the results of one or more changes, and fail if a running host did not write a file."""
     changes = result if isinstance(result, list) else [result]
 
     def show(_: object) -> None:

@@ -39,13 +39,13 @@ from raftcluster.internal.duty_cycle import rest_after
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
 _LOOK_AT = 1_000_000
-"""One call of `list` looks at this many triplets, so that it ends long before its time-out, and with the command."""
+"""Maximum number of triplets scanned per `list` call. Keeps each call short, so that none times out or lingers."""
 _EXPORT_LINES = 1_000
-"""`export` writes this many lines at once."""
+"""Number of lines that `export` writes per chunk."""
 _LIST_SHARE = 1 / 3
-"""The pages of `list` take this share of the time, so that the node is free for most checks."""
+"""Fraction of the time that `list` spends fetching pages, so that most checks find the node idle."""
 _LONGEST_REST_SECONDS = 0.15
-"""No rest between two pages is longer than this."""
+"""Maximum pause between two pages."""
 
 selection_options = options(
     click.option("--client", type=to_client, metavar="TEXT", help="Address or network, as in 192.0.2.0/24."),
@@ -130,7 +130,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
 
 
 def _to_setting(text: str, current: object) -> Any:
-    """Return the value of a setting, read by the type of its `current` one. The node judges it, and reads durations."""
+    """Parse a setting according to the type of its `current` value. The node validates it and parses durations."""
     value = json_or_text(text)
     if isinstance(current, bool):
         return to_switch(text, value)
@@ -146,7 +146,7 @@ def learn(logs: tuple[BufferedReader, ...]) -> None:
     from correspondents pass without a wait. A LOG may be compressed with gzip. With `-` as LOG, the command reads
     standard input until it ends.
     """
-    count = control().greylist.correspondents.add([])  # An error comes now, and not with the first mail in a pipe.
+    count = control().greylist.correspondents.add([])  # Fail early, not at the first mail in a pipe.
     for log in logs:
         try:
             count += control().greylist.correspondents.load(GzipFile(fileobj=log) if log.name.endswith(".gz") else log)
@@ -172,7 +172,7 @@ def list_(limit: int | None, **selection: Any) -> None:
             report(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets are searched")  # Their keys are hashes.
         start = time.monotonic()
         shown = control().greylist.records.show(after=after, look_at=_LOOK_AT, **selection)
-        if shown["next"]:  # A page is work for the node, which most checks should not meet.
+        if shown["next"]:  # Throttle, so that few checks have to wait behind a page.
             time.sleep(rest_after(time.monotonic() - start, _LIST_SHARE, _LONGEST_REST_SECONDS))
         return shown
 

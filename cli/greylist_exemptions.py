@@ -1,4 +1,4 @@
-"""`raftcluster greylist exemptions`: the mail that is exempt out of the box."""
+"""`raftcluster greylist exemptions`: the built-in exemptions from greylisting."""
 
 from __future__ import annotations
 

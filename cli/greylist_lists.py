@@ -1,4 +1,4 @@
-"""`raftcluster greylist lists`: exemptions, one by one and from files."""
+"""`raftcluster greylist lists`: allowlists and other exceptions, edited individually or imported from files."""
 
 from __future__ import annotations
 
@@ -130,9 +130,9 @@ def remove(effect: str, kind: str, pattern: str, reason: str, if_needed: bool) -
 
 
 def _change_needed(change: Callable[[list[str]], int], needed: Callable[[], list[str]]) -> int | None:
-    """Change the patterns that need it, and return the revision.
+    """Apply `change` to the patterns that `needed` returns, and return the new revision.
 
-    The result is None if no pattern needs it, which may be because another host was faster.
+    Returns None if no pattern needs changing, possibly because another host got there first.
     """
     patterns = needed()
     while patterns:
@@ -146,7 +146,7 @@ def _change_needed(change: Callable[[list[str]], int], needed: Callable[[], list
 
 
 def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
-    """Return the kind and the patterns that are meant."""
+    """Normalize the user's kind and pattern. For example, an address range expands to several networks."""
     if kind == "client":
         return kind, to_networks(given) or [to_client(given)]
     if kind == "client-name" or given.startswith("/"):
@@ -219,7 +219,7 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
 
 
 def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
-    """Load each file that has changed and then rested for a second, so that none is read while it is written."""
+    """Poll the files, and load each changed one once it has been stable for a second, to avoid partial reads."""
     seen = dict(imported)
     errors: dict[Path, str] = {}
     while True:
@@ -234,7 +234,7 @@ def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
                 if errors.get(path) != error.code:
                     progress(f"warning: {error}")
                 errors[path] = error.code
-                if error.code != Rejected.code:  # The cause is not in the file.
+                if error.code != Rejected.code:  # The file is not at fault, so retry.
                     continue
             imported[path], errors[path] = stamp, ""
 

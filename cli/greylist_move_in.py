@@ -1,4 +1,4 @@
-"""`raftcluster greylist move-in`: taking over from another greylister."""
+"""`raftcluster greylist move-in`: migration from another greylister."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     """
     client = control()
     status = client.status()
-    if not status.get("mail", True):  # This is said before the other greylister's records are read.
+    if not status.get("mail", True):  # Fail before reading the other greylister's records.
         raise without_mail(status["cluster"], "greylist")
     restriction = status.get("postfix_line")
     found = raftcluster.move_in(
@@ -73,7 +73,7 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
         skipped.append(f"and {more} more; --json shows them")
     _section("Not taken:", skipped)
     _section("Note:", found["notes"])
-    if found["main_cf"]:  # They are not indented, which in main.cf would continue the line above.
+    if found["main_cf"]:  # No indentation: in main.cf, it would continue the previous line.
         output.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
     elif not has_policy_server:
         output.echo("\nThis node has no policy server; `raftcluster serve` starts one and prints the line for main.cf.")

@@ -1,4 +1,4 @@
-"""Defines the command `raftcluster greylist report`."""
+"""`raftcluster greylist report`: a summary of the mail that greylisting stopped or delayed."""
 
 from __future__ import annotations
 

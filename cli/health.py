@@ -1,4 +1,4 @@
-"""`raftcluster health`: a plugin for Nagios, Icinga and their like."""
+"""`raftcluster health`: a check plugin for Nagios, Icinga and compatible monitoring systems."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class _PluginUsageError(click.UsageError):
 
 
 class _Plugin(Command):
-    """A command whose usage errors mean "unknown": click's exit code 2 would mean "critical"."""
+    """A command that exits with 3 ("unknown") on usage errors, because click's usual 2 would mean "critical"."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:

@@ -1,4 +1,4 @@
-"""Installing the program on other hosts over SSH: `artefact`, `push`, `setup`."""
+"""Commands that install raftcluster on other hosts over SSH: `artefact`, `push` and `setup`."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def artefact(folder: Path) -> None:
 
 
 def _checked_address(ctx: click.Context, param: click.Parameter, value: str) -> str:
-    """Refuse what the remote shell would not take as one plain word."""
+    """Reject an address that the remote shell would not treat as a single literal word."""
     if not re.fullmatch(r"[A-Za-z0-9:./\[\]_-]*", value):
         raise click.BadParameter(f"{value!r} is not an address")
     return value
 
 
 def installation_options(command: F) -> F:
-    """Add the options of an installation. The command gets them as `way`, in place of the `how` of `host_options`."""
+    """Add the installation options to a command. It receives them as `way`, replacing `how` from `host_options`."""
 
     @wraps(command)
     def collected(
@@ -93,7 +93,7 @@ def installation_options(command: F) -> F:
 
 
 def _accept(accepted: Sequence[str], host: str, keys: Sequence[raftcluster.HostKey]) -> list[raftcluster.HostKey]:
-    """Return the keys whose fingerprints were given; at a terminal, those that the user confirms."""
+    """Return the keys whose fingerprints are in `accepted`. If none were given, ask the user at a terminal."""
     for each in keys:
         progress(f"{output.text(host)} has the {each.kind} key {each.fingerprint}")
     if accepted or not sys.stdin.isatty():

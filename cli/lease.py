@@ -1,4 +1,4 @@
-"""`raftcluster lease`: jobs that run on one node at a time."""
+"""`raftcluster lease`: the leases that let a job run on one node at a time."""
 
 from __future__ import annotations
 

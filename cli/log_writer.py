@@ -1,6 +1,6 @@
-"""The log of `serve`.
+"""Non-blocking logging for `serve`.
 
-Standard error may be a file on a disk that hangs, or a pipe that nobody reads. So the node never waits for it.
+Standard error may be a file on a hung disk, or a pipe that nobody reads, so the node must never wait for it.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from raftcluster.cli import output
 from raftcluster.internal import limits
 
 LOG_LINES: Final = 10_000
-"""This many lines of the log may wait for standard error."""
+"""Maximum number of log lines queued for standard error."""
 
 
 class LogWriter(logging.Handler):
-    """A handler that writes to standard error on a thread of its own. Any thread may log to it.
+    """A thread-safe logging handler that writes to standard error from its own thread.
 
-    When `LOG_LINES` lines are waiting, further ones are dropped and counted.
+    Once `LOG_LINES` lines are queued, further lines are dropped and counted.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class LogWriter(logging.Handler):
             self.handleError(record)
 
     def close(self) -> None:
-        """Write the lines that wait. A second call does nothing."""
+        """Flush the queued lines and stop the thread. Idempotent."""
         self._lines.put(None)
         self._thread.join(limits.DISK_HANG_SECONDS)
         super().close()

@@ -1,4 +1,4 @@
-"""Clients and mail addresses as other commands, Postfix's log and mail programs print them."""
+"""Parsers for clients and mail addresses as pasted from other commands, Postfix's log or mail programs."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ from raftcluster.cli.common import options
 
 
 def to_client(given: str) -> str:
-    """Return the address or network in `mx.example.net[192.0.2.7]`, or `given` itself."""
+    """Extract the address or network from `mx.example.net[192.0.2.7]`. Other input is returned unchanged."""
     found = re.fullmatch(r"[\w.-]*\[(?:ipv6:)?(.+)\]", given.strip(), re.IGNORECASE)
     return found[1] if found else given
 
 
 def to_host(given: str) -> str:
-    """Do the same as `to_client`, but return the first address of a network."""
+    """Like `to_client`, but strip a network's prefix length, leaving its first address."""
     return re.sub(r"/[0-9]{1,3}$", "", to_client(given))
 
 
 def to_mailbox(given: str) -> str:
-    """Return the address in `Name <address>` or `from=<address>,`, or else `given` itself.
+    """Extract the address from `Name <address>` or `from=<address>,`. Other input is returned unchanged.
 
-    `-` is the null sender, as tables print it.
+    `-` means the null sender, because that is how our tables print it.
     """
     found = re.fullmatch(r"[^<>]*<([^<>]*)>,?", given.strip())
     return "<>" if given == "-" else (found[1] or "<>") if found else given
 
 
 def to_domain(given: str) -> str:
-    """Return the domain in `@domain` or `*@domain`, or `given` itself."""
+    """Extract the domain from `@domain` or `*@domain`. Other input is returned unchanged."""
     return re.sub(r"^\*?@", "", given)
 
 

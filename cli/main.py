@@ -1,4 +1,4 @@
-"""The command `raftcluster`. Its subcommands parse arguments and print results; the work is done by the library."""
+"""The `raftcluster` command. Its subcommands only parse arguments and print results; the library does the work."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ _COMPLETION = {
 
 
 class _Main(Commands):
-    """The group of all commands, with sections in its help."""
+    """The top-level command group, whose help lists the commands in sections."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the commands' names in the order of the help."""
+        """Return the command names in help order."""
         return list(self.commands)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write one list per section."""
+        """Write the list of commands, grouped by section."""
         width = max(map(len, self.commands))
         for title, commands in _SECTIONS.items():
             with formatter.section(title):

@@ -1,4 +1,4 @@
-"""Members of the cluster, and invitations to become one."""
+"""Commands that manage cluster members and invitations: `invite`, `members` and `tokens`."""
 
 from __future__ import annotations
 

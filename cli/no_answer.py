@@ -1,4 +1,4 @@
-"""Finds the next step if the node does not answer a request for its status. `status` and `health` share this."""
+"""Diagnosis of a node that does not answer a status request, shared by `status` and `health`."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from raftcluster.status import NextStep
 
 @contextmanager
 def explaining_errors(timeout: float = math.inf) -> Iterator[None]:
-    """Give an error of the block the next step as its remedy, and keep the step for `explained_step`.
+    """Diagnose an error raised in the block, set the next step as its remedy, and save the step for `explained_step`.
 
-    The block makes one request. `timeout` is its time limit, if the user has chosen one.
+    The block should make one request. `timeout` is that request's timeout, if the user specified one.
     """
     began = time.monotonic()
     try:
         yield
     except RaftclusterError as error:
-        # A node whose tick thread hangs says so after the deadline of a call. A process that hangs says nothing.
+        # A node with a hung tick thread reports it after the call timeout. A hung process never answers.
         is_silent = time.monotonic() - began >= min(timeout, limits.CALL_SECONDS)
-        from raftcluster.lifecycle.stopped_host import explain  # It loads parts of a node, which takes time.
+        from raftcluster.lifecycle.stopped_host import explain  # Slow: imports parts of a node.
 
         step = explain(data_directory(), error, is_silent=is_silent)
         error.remedy = step.to_remedy() if step.cause == error.message else f"{step.cause}; {step.to_remedy()}"
@@ -36,6 +36,6 @@ def explaining_errors(timeout: float = math.inf) -> Iterator[None]:
 
 
 def explained_step() -> NextStep:
-    """Return the step for the error that has left `explaining_errors`."""
+    """Return the next step for the error that `explaining_errors` last re-raised."""
     step: NextStep = click.get_current_context().meta[ERROR_KEYS]["next_step"]
     return step

@@ -1,4 +1,4 @@
-"""`raftcluster notifications`: messages of the nodes to their operators."""
+"""`raftcluster notifications`: messages from the nodes to their operators."""
 
 from __future__ import annotations
 

@@ -17,25 +17,25 @@ from raftcluster.errors import Refusal
 T = TypeVar("T")
 Cell = object
 JSON = "raftcluster.json"
-"""The key in click's `meta` that says whether --json was given."""
+"""The key in click's `meta` that records whether --json was given."""
 IF_NEEDED = "raftcluster.if_needed"
-"""The same for --if-needed."""
+"""The key in click's `meta` that records whether --if-needed was given."""
 _STYLED_ROWS = 1_000  # rich would take minutes for a long list
 _TIMES = ("time", "since", "captured", "expires")
-"""Fields in milliseconds of cluster time, beside those that end in `_ms`."""
+"""Fields that hold cluster time in milliseconds, in addition to those ending in `_ms`."""
 _CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-"""Characters that control a terminal or reorder its text, and invalid bytes. Tabs and line ends are not among them."""
+"""Matches invalid bytes, and characters that control a terminal or reorder text, except tabs and line endings."""
 _SEPARATING_SPACES = re.compile(r"^ +| +$| {2,}")
 
 
 class Harmless(str):
-    """A text that its maker has escaped for the terminal already, so that it is printed as it is."""
+    """A string that is already escaped for the terminal, and is printed unchanged."""
 
     __slots__ = ()
 
 
 def echo(message: str | bytes = "", *, err: bool = False, nl: bool = True, color: bool | None = None) -> None:
-    """Do as `click.echo` does, but escape control characters on the way to a terminal. Commands print through this."""
+    """Like `click.echo`, but escape control characters when writing to a terminal. Commands print through this."""
     click.echo(for_stream(sys.stderr if err else sys.stdout, message), err=err, nl=nl, color=color)
 
 
@@ -55,7 +55,7 @@ def is_json() -> bool:
 def result(value: T, show: str | Callable[[T], None]) -> None:
     """Print the result of a command.
 
-    With --json that is `value` as JSON. Otherwise it is the text `show`, or what `show(value)` prints.
+    With --json, print `value` as JSON. Otherwise, print `show` if it is a string, or call `show(value)`.
     """
     if is_json():
         as_json(value)
@@ -66,9 +66,9 @@ def result(value: T, show: str | Callable[[T], None]) -> None:
 
 
 def raw(data: bytes) -> None:
-    """Write all of these bytes to standard output, or raise `Refusal`. An unbuffered stream may take only a part.
+    """Write all of `data` to standard output, retrying partial writes. Raises `Refusal` if writing fails.
 
-    A terminal gets them as text, with escapes for control characters.
+    On a terminal, the data is printed as text, with control characters escaped.
     """
     if sys.stdout.isatty():
         echo(data, nl=False)
@@ -76,7 +76,7 @@ def raw(data: bytes) -> None:
     sys.stdout.flush()
     stream = getattr(
         sys.stdout.buffer, "raw", sys.stdout.buffer
-    )  # What stays in a buffer would fail again at the exit.
+    )  # Bypass the buffer: data left in it would fail again at exit.
     rest = memoryview(data)
     try:
         while rest:
@@ -89,29 +89,29 @@ def raw(data: bytes) -> None:
 
 
 def change(value: Mapping[str, Any], show: str | Callable[[Any], None], *, is_changed: bool = True) -> None:
-    """`result` for a command with --if-needed. If that was given, the value has the field `changed`."""
+    """Print a result like `result`, adding the field `changed` if --if-needed was given."""
     result({**value, "changed": is_changed} if click.get_current_context().meta.get(IF_NEEDED) else value, show)
 
 
 def no_change(value: Mapping[str, Any], why: str) -> None:
-    """Print the result of a command that was not needed."""
+    """Print the result of an --if-needed command that had nothing to do."""
     change(value, f"no change: {why}", is_changed=False)
 
 
 def as_json(value: Any) -> None:
-    """Print `value` on one line. Bytes become hexadecimal; text that is not UTF-8 is escaped."""
+    """Print `value` as one line of JSON. Bytes become hexadecimal, and text that is not UTF-8 is escaped."""
     echo(one_line(value))
 
 
 def one_line(value: Any) -> str:
-    """`value` as JSON."""
+    """Return `value` as one line of JSON."""
     return json.dumps(value, default=_from_bytes)
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable[Sequence[Cell]] = ()) -> None:
-    """Print a table, with columns of numbers aligned to the right.
+    """Print a table, with numeric columns right-aligned.
 
-    If there are over `_STYLED_ROWS` of `rows`, the rows in `more` may follow them.
+    The rows in `more` are appended only if `rows` has more than `_STYLED_ROWS` entries.
     """
     cells = [[text(cell) for cell in row] for row in rows]
     right = [bool(rows) and all(type(row[n]) in (int, float) for row in rows) for n in range(len(columns))]
@@ -131,7 +131,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable
         shown.add_row(*row)
     console = Console(markup=False, emoji=False, highlight=False, soft_wrap=False)
     if not console.is_terminal:
-        console.width = 10_000  # a pipe has no width, so no row is folded
+        console.width = 10_000  # a pipe has no width, so do not wrap rows
     console.print(shown)
 
 
@@ -142,7 +142,7 @@ def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:
 
 
 def long_records(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> None:
-    """`records` for any number of rows, printed as they come. The first ones set the widths of the columns."""
+    """Print any number of records as a table, streaming them. The first rows determine the column widths."""
     titles = [_title(column) for column in columns]
     # Later rows may be wider than their columns, so alignment alone does not show where a cell ends.
     cells = ([_value(name, row.get(name)) for name in columns] for row in rows)
@@ -172,7 +172,7 @@ def document(value: Mapping[str, Any]) -> None:
 
 
 def text(value: Cell) -> str:
-    """Return the text of one cell."""
+    """Format `value` for display in a table cell."""
     if type(value) is str and value.isprintable():
         return value
     if isinstance(value, Harmless):
@@ -193,7 +193,7 @@ def text(value: Cell) -> str:
 
 
 def column(value: Cell) -> str:
-    """Return `text(value)` for a line whose columns two spaces separate. Spaces that would imitate that are escaped."""
+    """Format `value` like `text`, escaping spaces that could be mistaken for the two-space column separator."""
     return _SEPARATING_SPACES.sub(lambda found: _escaped(" ") * len(found[0]), text(value))
 
 
@@ -202,20 +202,20 @@ def _escaped(sign: str) -> str:
 
 
 def moment(milliseconds: float) -> str:
-    """Return milliseconds since the epoch as a local date and time, with the name of the zone."""
+    """Format milliseconds since the epoch as a local date and time, with the time zone name."""
     return datetime.fromtimestamp(milliseconds / 1000, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
 
 
 def stamp(seconds: float) -> str:
-    """Return the local date and time for a line of a log.
+    """Format seconds since the epoch as a local date and time for a log line.
 
-    The offset is part of the time, so that scripts count two words.
+    The UTC offset is attached to the time, so that scripts see exactly two words.
     """
     return datetime.fromtimestamp(seconds, UTC).astimezone().isoformat(" ", "seconds")
 
 
 def address(record: Mapping[str, Any]) -> str:
-    """Return `host:port` of a record with these fields."""
+    """Format a record's `host` and `port` fields as `host:port`, with an IPv6 address in brackets."""
     host = record["host"]
     return f"[{host}]:{record['port']}" if ":" in host else f"{host}:{record['port']}"
 
@@ -225,9 +225,9 @@ def _title(name: str) -> str:
 
 
 def _value(name: str, value: Cell) -> Cell:
-    """Return a time as a date, and any other value unchanged.
+    """Format the value as a date if the field `name` holds a time, and otherwise return it unchanged.
 
-    Validity dates of certificates (`not_...`) are in seconds.
+    Certificate validity dates (`not_...`) are in seconds rather than milliseconds.
     """
     if isinstance(value, int | float):
         if name.endswith("_ms") or name in _TIMES:

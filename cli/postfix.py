@@ -1,4 +1,4 @@
-"""`raftcluster postfix`: what this site's Postfix needs, and what in it defeats a feature."""
+"""`raftcluster postfix`: the Postfix settings that a site needs, and checks for those that break a feature."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def lines(config_dir: Path | None, **given: Any) -> None:
 
     edits = edits_for(_use(given, _status(given)), config_dir)
     output.result({"lines": edits.lines}, _show_lines)
-    # A pipe to sh swallows the comments that say the same.
+    # Also print the remarks to stderr, because piping to sh hides the equivalent comments.
     for remark in edits.remarks:
         progress(output.text(remark))
     for refusal in edits.refusals:
@@ -77,7 +77,7 @@ def lines(config_dir: Path | None, **given: Any) -> None:
 
 def _show_lines(result: dict[str, list[str]]) -> None:
     for line in result["lines"]:
-        output.echo(os.fsencode(line))  # A value of the site keeps its bytes, in whatever encoding they are.
+        output.echo(os.fsencode(line))  # Preserve the bytes of the site's values, whatever their encoding.
     progress("Run `postfix reload` after these commands." if result["lines"] else "Postfix lacks nothing.")
 
 
@@ -124,7 +124,7 @@ def _show_examination(result: dict[str, Any]) -> None:
 
 
 def _status(given: dict[str, Any]) -> Mapping[str, Any] | None:
-    """Return the status of the running node, or None if none runs and the options name a feature."""
+    """Return the running node's status, or None if no node is running but the options name a feature."""
     try:
         return control().status()
     except NotRunning as error:
@@ -135,7 +135,7 @@ def _status(given: dict[str, Any]) -> Mapping[str, Any] | None:
 
 
 def _use(given: dict[str, Any], status: Mapping[str, Any] | None) -> raftcluster.PostfixUse:
-    """Return what the running node offers, with the values of the options in the place of its own."""
+    """Return the features and addresses that the running node offers, overridden by the options in `given`."""
     changes = {name: value for name, value in given.items() if value}
     for name in _FEATURES:
         if changes.get(name) == "none":

@@ -1,4 +1,4 @@
-"""`raftcluster quarantine`: messages that are held back."""
+"""`raftcluster quarantine`: commands for held mail."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def show(id: str, headers: bool) -> None:
 
 
 def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
-    """Add what each host has of the message. It is `intact` only if its record is, and one of its copies."""
+    """Add the state of each host's copy to a message record. `intact` requires an intact record and an intact copy."""
     try:
         copies = control().quarantine.copies(found["id"])
     except NodeTooOld:
@@ -145,11 +145,11 @@ def release(
 
 
 def _warn_of_malware(id: str) -> None:
-    """Warn if a filter calls the message malware. A question would stop existing scripts that run at a terminal."""
+    """Warn if a filter marked the message as malware. A prompt would block existing scripts that run at a terminal."""
     try:
         if not control().quarantine.is_malware(id):
             return
-    except RaftclusterError:  # The node may be too old to know. Any other obstacle is for the release to report.
+    except RaftclusterError:  # The node may be too old to tell. The release itself reports any other error.
         return
     progress("warning: a filter has marked this message as malware")
 
@@ -166,7 +166,7 @@ def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -
             error.remedy = "if Postfix's log shows that it has not arrived, release it with --again"
         raise
     except OutcomeUnknown as error:
-        if error.subject not in (id.lower(), "smtp"):  # Those two have advice of their own.
+        if error.subject not in (id.lower(), "smtp"):  # Those two come with their own remedy.
             error.remedy = f"see `raftcluster quarantine show {id}` before you release it again"
         raise
     output.result(done, f"handed to Postfix for {output.text(done['address'])}: {output.text(done['detail'])}")

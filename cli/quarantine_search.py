@@ -1,4 +1,4 @@
-"""How `raftcluster quarantine list` and `show` find held messages, and print what their senders have written."""
+"""Searching held messages and safely displaying sender-supplied text, for `quarantine list` and `quarantine show`."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from raftcluster.cli.common import control, pages
 from raftcluster.mail.text import readable
 
 _CELL_CHARACTERS: Final = 60
-"""A list shows this much of a text, so that one long subject does not widen every row."""
+"""Maximum length of a table cell, so that one long subject does not widen every row."""
 _PAGE: Final = 100
 _RELEASED_TERMS: Final = {"sender", "recipient", "address", "since"}
-"""A node of version 0.2 has no search, but its list takes these terms."""
+"""The search terms that a version 0.2 node supports through `list`. That version has no `search`."""
 
 
 def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
-    """Return up to `most` of the messages that fit the terms of `Quarantine.search`, with the newest first."""
+    """Return up to `most` messages that match `terms` (see `Quarantine.search`), newest first."""
     try:
         return _search(terms, most)
     except NodeTooOld:
@@ -34,7 +34,7 @@ def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, 
 
 
 def description(ident: str) -> dict[str, Any]:
-    """Return what the header of a message says. That is nothing at a node of version 0.2."""
+    """Return the details from a message's header, or an empty dict if the node runs version 0.2."""
     try:
         found = control().quarantine.describe(ident)
     except NodeTooOld:
@@ -43,7 +43,7 @@ def description(ident: str) -> dict[str, Any]:
 
 
 def show_messages(found: Sequence[Mapping[str, Any]]) -> None:
-    """Print a table of messages whose addresses are text."""
+    """Print a table of messages. Their addresses must already be decoded to strings."""
     rows = [
         {
             **each,
@@ -59,7 +59,7 @@ def show_messages(found: Sequence[Mapping[str, Any]]) -> None:
 
 
 def harmless(text: str) -> output.Harmless:
-    """Return a text of a message as a mail client shows it, with escapes for what would control the terminal."""
+    """Return text from a message as a mail client would show it, with terminal control characters escaped."""
     return output.Harmless(readable(text))
 
 

@@ -1,4 +1,4 @@
-"""The parts of `raftcluster quarantine` that act on many messages at once, and therefore ask first."""
+"""Bulk operations for `raftcluster quarantine`, which affect many messages and therefore ask for confirmation."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def _show_settings(values: Mapping[str, Any]) -> None:
 
 
 def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, Any]:
-    """Return those options of a selection that were given. Raises a usage error unless there are either they or ids."""
+    """Return the selection options that were given. It is a usage error to give both options and `ids`, or neither."""
     terms = {name: value for name, value in selection.items() if value is not None}
     for name, value in terms.items():
         if value == "":  # A script's empty variable must not widen the selection.
@@ -103,7 +103,7 @@ def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, A
 
 
 def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> None:
-    """Discard these messages, or those that the terms select, after confirmation."""
+    """Discard the messages in `ids`, or those that match `terms`, after confirmation."""
     upkeep.check_ids(ids)
     quarantine = control().quarantine
     ids, left_out = upkeep.plan_discard(ids, _select(terms))
@@ -119,7 +119,7 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
 
 
 def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
-    """Release these messages, or those that the terms select, after confirmation. A failure sets the exit code."""
+    """Release the messages in `ids`, or those that match `terms`, after confirmation. Exits nonzero on any failure."""
     upkeep.check_ids(ids, advice="; to name a recipient, give one ID and one NUMBER")
     quarantine = control().quarantine
     selected = _select(terms)
@@ -151,7 +151,7 @@ def _outcome_line(outcome: Mapping[str, Any]) -> str:
 
 
 def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the messages that fit the terms. If an address fits none, say why `list` may yet show some."""
+    """Return the messages that match `terms`. If an address matches none, explain why `list` may still show some."""
     if not terms:
         return []
     found = list(pages(partial(control().quarantine.select, **terms), "messages"))
@@ -164,7 +164,7 @@ def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _describe(terms: Mapping[str, Any]) -> str:
-    """Return a selection in words, for the audit trail."""
+    """Describe a selection in words, for the audit trail."""
     return ", ".join(
         f"{name} {value if isinstance(value, str) else output.moment(1000 * value)}" for name, value in terms.items()
     )
@@ -175,7 +175,7 @@ def _messages(count: int) -> str:
 
 
 def _confirm(action: str, yes: bool) -> None:
-    """Return if the user agrees to an action, and raise `Rejected` otherwise."""
+    """Ask the user to confirm `action` unless `yes` is set. Raises `Rejected` if it is not confirmed."""
     with suppress(click.Abort):  # There is no input, as under cron.
         if yes or click.confirm(f"This would {output.text(action)}. Go on?", err=True):
             return

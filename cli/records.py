@@ -1,4 +1,4 @@
-"""Records of what has happened: `events`, `audit` and the mail log, `logs`."""
+"""Commands that show past activity: `events`, `audit` and `logs` (the mail log)."""
 
 from __future__ import annotations
 
@@ -110,7 +110,10 @@ def logs(
 
 
 def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
-    """Yield this node's log from its files, so that the node need not run. The change group has to ask the node."""
+    """Yield this node's mail log directly from its files, so that the node need not be running.
+
+    Users who cannot read the files, such as members of the change group, get it from the node instead.
+    """
     try:
         log = raftcluster.read_logs(data_directory(), since, follow=follow)
     except raftcluster.MissingPrivilege as refusal:
@@ -123,7 +126,7 @@ def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
 
 
 def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Iterator[Mapping[str, Any]]:
-    """Yield the batches. Their notices are printed, and `silent` has the members that do not answer."""
+    """Pass `batches` through, printing their notices and tracking unresponsive members in `silent`."""
     for batch in batches:
         for node, reason in batch["notices"]:
             silent.add(node) if reason else silent.discard(node)
@@ -138,7 +141,7 @@ def _print_entries(entries: Iterable[Sequence[Any]], with_node: bool) -> None:
             output.as_json({"node": node, **entry})
             continue
         shown = [output.column(entry.get(name) or "-") for name in LOG_COLUMNS]
-        shown[-1] = output.text(entry.get("reason") or "-")  # No column follows, so its spaces imitate none.
+        shown[-1] = output.text(entry.get("reason") or "-")  # The last column needs no escaping of spaces.
         if entry.get("category", "greylisting") != "greylisting":
             shown[-1] = f"{output.column(entry['category'])}: {output.text(entry.get('reason', ''))}"
         begin = [output.stamp(entry["time"]), *([output.text(node)] if with_node else [])]

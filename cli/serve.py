@@ -1,4 +1,4 @@
-"""`raftcluster serve`: a node with its policy server and control socket, in the foreground."""
+"""`raftcluster serve`: runs a node in the foreground, with its policy server and control socket."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _SECTIONS = {
     "Access for other users and programs": "--workers --workers-group --read-group --change-group",
     "Forming from a roster": "--name --peers --observers --secret-file --node --marks --no-mail",
 }
-"""The help shows these options under these headings, and all others after them."""
+"""The options under each heading of the help. All others are listed after these sections."""
 _DETAILS = """\
 An option overrides its variable, and an empty variable counts as unset. The variable of a flag takes yes or no. A
 misspelt variable raises the alarm `variables`.
@@ -43,7 +43,7 @@ _option = partial(click.option, cls=VariableOption)
 
 
 class _Serve(click.Command):
-    """A command whose help has sections, and which reads each option from a variable, too.
+    """A command that groups its options into help sections, and also reads each from an environment variable.
 
     For example, --log-level is read from RAFTCLUSTER_LOG_LEVEL.
     """
@@ -56,10 +56,10 @@ class _Serve(click.Command):
             option.show_envvar = True
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Leave out a comment in RAFTCLUSTER_OPTIONS, whose words the unit puts at the end of the command line."""
+        """Strip a trailing comment in RAFTCLUSTER_OPTIONS, which the systemd unit appends to the command line."""
         value = os.environ.get("RAFTCLUSTER_OPTIONS", "")
         words = value.split()
-        # Without a space after it, the # may begin the value of an option.
+        # A # that is not followed by a space may be the start of an option's value.
         if "# " in value and args[-len(words) :] == words:
             args = args[: -len(words)] + without_comment(value).split()
         with _noting_failure(ctx):
@@ -70,7 +70,7 @@ class _Serve(click.Command):
             return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write one list for each section."""
+        """Write the list of options, grouped by section."""
         rows = {each.opts[0]: row for each in self.get_params(ctx) if (row := each.get_help_record(ctx))}
         for title, flags in _SECTIONS.items():
             with formatter.section(title):
@@ -81,26 +81,26 @@ class _Serve(click.Command):
 
 @contextmanager
 def _noting_failure(ctx: click.Context) -> Iterator[None]:
-    """Keep the reason for `status` if the start fails, also before there is a `Service`, as with a wrong variable."""
+    """Record why startup failed, for `status`. Also covers errors before a `Service` exists, such as a bad variable."""
     try:
         yield
-    except click.exceptions.Exit:  # --help ends in this way.
+    except click.exceptions.Exit:  # raised by --help
         raise
     except Exception as error:
-        from raftcluster.lifecycle.last_failure import note_failure  # It loads parts of a node, which takes time.
+        from raftcluster.lifecycle.last_failure import note_failure  # Slow: imports parts of a node.
 
         reason = error
         if isinstance(error, click.UsageError):
             if _is_typing_error(error):
                 raise
             reason = Rejected(error.format_message(), remedy="correct that option, or its variable")
-        if ctx.obj is not None:  # The group of all commands gives the data directory.
+        if ctx.obj is not None:  # The top-level group sets this to the data directory.
             note_failure(ctx.obj, reason)
         raise
 
 
 def _is_typing_error(error: click.UsageError) -> bool:
-    """Return True if the error is only in a typed command line, and so says nothing about the next start."""
+    """Return whether the error is just a mistyped command line, which says nothing about the next start."""
     is_service = "NOTIFY_SOCKET" in os.environ or "RAFTCLUSTER_OPTIONS" in os.environ
     option = error.param if isinstance(error, click.BadParameter) else None
     is_from_variable = option is not None and str(option.envvar) in os.environ
@@ -120,7 +120,7 @@ def _is_typing_error(error: click.UsageError) -> bool:
 @_option("--workers-group", help="Group that may use the worker socket, in addition to the node's user and root.")
 @_option("--read-group", help="Group that may read the status.")
 @_option("--change-group", help="Group that may also change the configuration and the greylist.")
-@click.option(  # The shell that runs the command knows its comments.
+@click.option(  # The shell that runs the command handles comments itself.
     "--alarm-command",
     help="Shell command that one member runs when an alarm begins or ends. It gets the text on standard input.",
 )
@@ -157,7 +157,7 @@ def _is_typing_error(error: click.UsageError) -> bool:
     show_default=True,
     help="Disk space that held mail may use on this host.",
 )
-@click.option("--name", help="With --peers: name of the cluster.")  # `_cluster_name` takes its comment off.
+@click.option("--name", help="With --peers: name of the cluster.")  # `_cluster_name` strips its comment.
 @_option(
     "--peers",
     help="Comma-separated list of all voters, each as [NAME=]HOST[:PORT]. Give every host the same list. A host "
@@ -235,16 +235,16 @@ def serve(
     logging.basicConfig(
         level=log_level.upper(), handlers=[writer], format="%(asctime)s %(levelname)s %(name)s: %(message)s"
     )
-    if log_level != "debug":  # Tornado logs each handshake that a browser breaks off at an unknown certificate.
+    if log_level != "debug":  # Tornado logs every handshake that a browser aborts over an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
-    if app is not None:  # Unlike the other commands, this one takes nothing from the service's file by itself.
+    if app is not None:  # Unlike other commands, `serve` does not fall back to the service's settings file.
         settings |= load_app(app)
     _report_mistaken_variables(settings, log)
     settings["roster"] = _roster(settings, listen, mail=not no_mail, firewall=wants_firewall is not False)
     if no_mail and settings["roster"] is None:
-        raftcluster.existing_node(data_directory(), mail=False)  # The option cannot take mail out of a cluster.
+        raftcluster.existing_node(data_directory(), mail=False)  # --no-mail cannot remove mail from a cluster.
     address = None if policy == "none" else policy
     service = raftcluster.Service(
         data_directory(), notify=True, dedicated=True, policy=address, nameservers=nameservers or None, **settings
@@ -262,7 +262,7 @@ def serve(
         except raftcluster.Refusal as error:
             if firewall or not wants_firewall:
                 raise
-            # Earlier releases have ignored this value, so a host that cannot use nftables must still start with it.
+            # Earlier releases ignored this value, so a host that cannot use nftables must still start with it.
             log.warning("RAFTCLUSTER_NO_FIREWALL asks for the firewall, which cannot be turned on: %s", error)
     with service:
         if line := service.postfix_line:
@@ -271,7 +271,7 @@ def serve(
 
 
 def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
-    """Return whether the node is to have its firewall, or None if it is to keep the choice that it remembers."""
+    """Return whether the firewall should be on, or None to keep the node's stored setting."""
     source_of = click.get_current_context().get_parameter_source
     for source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT):
         wishes = set()
@@ -281,14 +281,14 @@ def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
             wishes.add(not no_firewall)
         if len(wishes) == 1:
             return wishes.pop()
-        if wishes and firewall:  # If both say no, the node starts, and has the alarm `variables`.
+        if wishes and firewall:  # If both say no, the node starts and raises the alarm `variables`.
             raise click.UsageError("give --firewall (RAFTCLUSTER_FIREWALL) or --no-firewall (RAFTCLUSTER_NO_FIREWALL)")
     return None
 
 
 def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) -> None:
-    """Log each mistake in the variables, and add the extension that raises their alarm to the node's `settings`."""
-    # An extension loads the parts of a node, which the other commands must not wait for.
+    """Log any mistakes in the environment variables, and add an extension to `settings` that raises an alarm."""
+    # Imported late: extensions load parts of a node, which would slow down the other commands.
     from raftcluster.cli.variables import VariablesAlarm, find_mistakes
 
     if findings := find_mistakes(os.environ, [str(each.name) for each in serve.params]):
@@ -298,10 +298,10 @@ def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) ->
 
 
 def _cluster_name(given: str | None, marks: str | None) -> str | None:
-    """Return the value of --name, without the comment that its variable may have.
+    """Return the value of --name, stripping any trailing comment from its environment variable.
 
-    Earlier releases have taken the comment for a part of the name. Such a cluster keeps that name. Under another one,
-    its members would not admit a host, and hosts that have lost their data would found a second cluster.
+    Earlier releases treated the comment as part of the name, and a cluster created that way keeps that name. Under a
+    different name, its members would not admit a host, and hosts that lost their data would found a second cluster.
     """
     from raftcluster.lifecycle.forming.known_clusters import known_clusters  # The other commands do not need it.
 
@@ -316,7 +316,7 @@ def _cluster_name(given: str | None, marks: str | None) -> str | None:
 def _roster(
     settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool, firewall: bool
 ) -> raftcluster.Roster | None:
-    """Take the options of forming out of `settings`."""
+    """Remove the roster options from `settings` and return their `Roster`, or None if none were given."""
     given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
     given["name"] = _cluster_name(given["name"], settings["marks"])
     observers = settings.pop("observers") or ()

@@ -1,4 +1,4 @@
-"""`status --watch` in a terminal: one screen that is redrawn in place, and outlasts a restart of the node."""
+"""The terminal view of `status --watch`: a single screen that is redrawn in place and survives node restarts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
 
 
 def watch_screen(client: Client, first: NodeStatus) -> None:
-    """Show the status of the node until Ctrl-C, beginning with the `first` one."""
+    """Display the node's status every second until Ctrl-C, starting with `first`."""
     before = first
     then = time.monotonic()
     lines = status_lines(before, before, 0)
@@ -45,12 +45,12 @@ def watch_screen(client: Client, first: NodeStatus) -> None:
 
 
 def listed_members(status: NodeStatus) -> list[MemberRow]:
-    """Return the members that get a row of their own: this node, and all that are no observers."""
+    """Return the members that get their own row: this node and all non-observers."""
     return [row for row in status["members"] if row["role"] != "observer" or row["id"] == status["id"]]
 
 
 def observers_line(status: NodeStatus) -> str:
-    """Return the one line about all observers, which is empty if there are none. An alarm names those that are down."""
+    """Return a one-line summary of the observers, or "" if there are none. An alarm names those that are down."""
     rows = [row for row in status["members"] if row["role"] == "observer"]
     if not rows:
         return ""
@@ -59,7 +59,7 @@ def observers_line(status: NodeStatus) -> str:
 
 
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
-    """Return the screen's text, the most urgent first. Rates are since the status `before`, which is `seconds` old."""
+    """Return the screen's lines, most urgent first. Rates are relative to `before`, the status from `seconds` ago."""
     health = raftcluster.NodeHealth.from_status(status)
     lines = [f"{each.level.upper()} {each}" for each in health.alarms] or [f"OK {health.summary}"]
     table = [("member", "role", "link", "trails by")]

@@ -1,4 +1,4 @@
-"""Shows the next step as numbered lines. They have exactly what `status --json` has under `next_step`."""
+"""Formatting of the next step as numbered lines, with the same content as `next_step` in `status --json`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _INDENT = " " * 7
 
 
 def step_lines(step: NextStep) -> list[str]:
-    """Return the lines of a step, followed by an empty one."""
+    """Format a step as lines, followed by an empty line."""
     lines = [f"cause  {step['cause']}"]
     for number, alternative in enumerate(step.get("alternatives") or _alternatives_of_0_4(step), 1):
         first, *others = _alternative_lines(alternative)
@@ -31,7 +31,7 @@ def _alternative_lines(alternative: AlternativeRow) -> Iterator[str]:
 
 
 def _condition_texts(conditions: Sequence[ConditionRow]) -> list[str]:
-    """Return the texts of the conditions, with one text for all hosts that must be lost."""
+    """Return the conditions' texts, merging all "host is lost for good" conditions into one."""
     gone = [each["host"] for each in conditions if each["code"] == "gone"]
     if len(gone) < 2:
         return [each["text"] for each in conditions]
@@ -40,7 +40,7 @@ def _condition_texts(conditions: Sequence[ConditionRow]) -> list[str]:
 
 
 def _command_line(command: CommandRow) -> str:
-    """Return a shell line after the prompt of its host, as the manual writes it, or else the words."""
+    """Format a command after its host's shell prompt, as the manual does, or as prose if it is not a shell command."""
     if not command["command"]:
         return f"on {command['host']}: {command['text']}"
     comment = f"  # {command['text']}" if command["text"] else ""
@@ -48,7 +48,7 @@ def _command_line(command: CommandRow) -> str:
 
 
 def _alternatives_of_0_4(step: NextStep, conditions: Sequence[ConditionRow] = ()) -> list[AlternativeRow]:
-    """Return the step of a node that runs release 0.4 as alternatives. Its causes name the losses in words."""
+    """Convert a step from a release 0.4 node to alternatives. That release describes losses only in the cause text."""
     host = step["host"]
     text = step["cause"] if conditions else ""
     command = CommandRow(host=host, action="run", text=text, command=step["command"])

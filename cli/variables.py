@@ -1,4 +1,4 @@
-"""Finds mistakes in the variables of `serve`, which would otherwise run without a setting unnoticed."""
+"""Detection of mistakes in the environment variables of `serve`, which would otherwise be silently ignored."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from raftcluster.internal.variables import without_comment
 
 PREFIX: Final = "RAFTCLUSTER_"
 _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")
-"""The program or its unit reads these variables, although they are no options of `serve`."""
+"""Variables that raftcluster or its systemd unit reads, but that are not options of `serve`."""
 _LIKENESS: Final = 0.8
-"""Two names count as spellings of one if `difflib` finds them at least this similar."""
+"""Minimum `difflib` similarity for one name to count as a misspelling of another."""
 _BEGINNING: Final = re.compile(r"(RAFT_CLUSTER|[^_]+)_+(.+)")
 _SERVICE_LINK: Final = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_.+)?)")
 _LINK_SCHEMES: Final = ("tcp://", "udp://", "sctp://")
 _BEFORE_JOINED_COMMENT: Final = re.compile(r"""(?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^#'"\\])+(?<![$\s])#\s""")
-"""This matches a shell command whose first # outside quotes ends a word, so that the shell sees no comment there."""
+"""Matches a shell command whose first unquoted # is attached to a word, so that it does not start a comment."""
 
 
 class VariablesAlarm(Extension):
-    """Raises the alarm `variables` for as long as the node runs."""
+    """An extension that keeps the alarm `variables` raised for as long as the node runs."""
 
     name = "raftcluster-variables"
 
     def __init__(self, findings: Sequence[str]) -> None:
-        """`findings` is the result of `find_mistakes`."""
+        """Report `findings`, the result of `find_mistakes`, in the alarm's message."""
         self.findings = findings
 
     def alarms(self) -> Mapping[str, str]:
@@ -38,10 +38,10 @@ class VariablesAlarm(Extension):
 
 
 def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> list[str]:
-    """Return a sentence for each variable that does not have the effect that was probably meant.
+    """Return a message for each variable that probably does not have its intended effect.
 
-    None of these keeps the node from starting, because earlier releases have started with them. `options` are the names
-    of the options of `serve`.
+    None of these mistakes prevents the node from starting, because earlier releases started despite them. `options` are
+    the option names of `serve`.
     """
     misspellings = find_misspellings(environment, options)
     findings = [f"{variable} is ignored: is {meant} meant?" for variable, meant in misspellings.items()]
@@ -62,10 +62,10 @@ def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> l
 
 
 def find_misspellings(environment: Mapping[str, str], options: Collection[str]) -> dict[str, str]:
-    """Return the variable that is probably meant, for each one that nothing reads.
+    """Map each apparently misspelled variable to the variable that was probably meant.
 
-    `options` are the names of the options of `serve`. A variable that is like no known one may belong to another
-    program, and is left out.
+    `options` are the option names of `serve`. A variable that resembles no known one is skipped, since it may belong to
+    another program.
     """
     known = [*(option.upper() for option in options), *_OTHER_SETTINGS]
     right = {PREFIX + name for name in known}
@@ -80,12 +80,12 @@ def find_misspellings(environment: Mapping[str, str], options: Collection[str]) 
 
 
 def _is_service_link(variable: str, value: str) -> bool:
-    """Return True for a variable that Kubernetes sets for a service, whose name may well begin with ours."""
+    """Return whether Kubernetes set this variable for a service, whose name may well start with our prefix."""
     return bool(_SERVICE_LINK.fullmatch(variable)) or (variable.endswith("_PORT") and value.startswith(_LINK_SCHEMES))
 
 
 def _meant(name: str, known: list[str]) -> str | None:
-    """Return the known name that differs from `name` by a few letters, or by words at its beginning or end."""
+    """Return the known name that differs from `name` by a few letters, or by leading or trailing words, if any."""
     longest_first = sorted(known, key=len, reverse=True)
     candidates = [
         _closest(name, known),

@@ -1,4 +1,4 @@
-"""Prints what `raftcluster verify` has found out about held mail."""
+"""Output of the held mail findings of `raftcluster verify`."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _KINDS: Final = {
 
 
 def warn_of_unchecked_mail(report: Mapping[str, Any]) -> None:
-    """Say so if mail is held, and the report does not cover its files."""
+    """Print a warning if there is held mail whose files the report does not cover."""
     if "held_mail" not in report and any(each["table"] == _TABLE and each["rows"] for each in report["tables"]):
         progress("the files of held mail are not checked: that needs a running node of version 0.4 or later")
 
 
 def show_held_mail(mail: Mapping[str, Any]) -> None:
-    """Print the part `held_mail` of the report."""
+    """Print the `held_mail` section of the report."""
     if not mail["messages"]:
         return
     output.echo()

@@ -51,7 +51,7 @@ def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
 
 
 def _reach(issued: WebTokenDict) -> str:
-    """Return where a link to the help desk is valid, and how it is ended."""
+    """Return a message that says where a help desk link is valid and how to withdraw it."""
     if "id" not in issued:
         return (
             "warning: only this node accepts the link, because it cannot write to the cluster or is older than 0.3; "
