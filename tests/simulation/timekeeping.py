@@ -1,18 +1,25 @@
-"""Cluster time against true time, which only the simulation knows.
+"""Checker that compares cluster time with true time, which only the simulation knows.
 
-What is promised: stamps never decrease; within one timeline the time runs at most 5 % off true time, but for the delay
-of the message from which a new leader continues; wall clocks decide nothing. A timeline begins where a leader can ask
-no peer that knows the time: the first leader, or one after all have restarted at once. Another begins where
-such a leader has held the time back for want of a second clock, and jumps.
+The guarantees under test:
 
-So the checker follows, beside each message, how fresh what the receiver then knows is. When a leader begins to stamp,
-its knowledge is `received - sent` late and has been running at its own rate since; that much more is allowed between
-stamps of before and after, and no more.
+- The timestamps of committed entries never decrease.
+- Within one *timeline*, cluster time runs at most 5 % faster or slower than true time, apart from the delay of the
+  message from which a new leader took over the time.
+- Wall clocks have no influence.
 
-The time that a leader was late by cannot be regained. A node that holds an entry of that leader, and so can lead after
-it, has heard the leader's time with the entry, or asks others that have. There is one exception: all of those have
-restarted meanwhile, and the peer that is asked knows only the time of an older term. The time may then *leap* by as
-much as it was late.
+A new timeline starts when a leader has no peer to learn cluster time from: the first leader, or a leader after all
+nodes restarted at once. Another starts when such a leader, having held the time back because no second clock confirmed
+its own, jumps forward. Across timelines, only the first guarantee is checked.
+
+To compute the tolerance, the checker attaches a `Note` to each message, and so tracks how stale each node's knowledge
+of cluster time is. When a new leader starts stamping entries, its knowledge is late by the message delay (`received -
+sent`), and has been drifting at the rate of its own clock since. Exactly that much extra error is allowed between
+timestamps from before and after the leader change.
+
+Time that was lost because a leader was late is normally never regained. A node can succeed that leader only if it holds
+one of its entries, and then it either heard the leader's time along with the entry, or asks peers that did. The
+exception is when all those nodes have restarted in the meantime, and the peer that is asked knows only the time of an
+older term. Cluster time may then *leap* forward by as much as it was late.
 """
 
 from __future__ import annotations
@@ -20,13 +27,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-RATE: Final = 0.05 + 1e-3  # the slew, and what two hosts' quartzes differ
-SLACK: Final = 0.004  # stamps are whole milliseconds
+RATE: Final = 0.05 + 1e-3  # maximum slew, plus the drift between two hosts' clocks
+SLACK: Final = 0.004  # rounding: timestamps are whole milliseconds
 FRESH_SECONDS: Final = 5.0
 
 
 class Sample(NamedTuple):
-    """A process's sample of cluster time: its value when it was `sent`, learned when `received`."""
+    """The origin of a node's knowledge of cluster time.
+
+    The value came from the leader of `term`, was accurate at true time `sent`, and reached the node at true time
+    `received`.
+    """
 
     term: int
     sent: float
@@ -35,25 +46,25 @@ class Sample(NamedTuple):
 
 
 class Note(NamedTuple):
-    """Travels with a message, unseen by the processes."""
+    """Metadata attached to a message, invisible to the nodes: the true send time and the sender's `Sample`."""
 
     sent: float
     known: Sample | None
 
 
 class Course(NamedTuple):
-    """Which time a stamp is of."""
+    """The timeline that a timestamp belongs to, and the leaps that were allowed before it."""
 
     timeline: int
     leapt: float
-    """By how much the time may have leapt so far, in seconds."""
+    """The total by which cluster time may have leapt so far, in seconds."""
 
 
 class _Stamp(NamedTuple):
     first: float
-    """True time: not before this ..."""
+    """The earliest true time at which the entry may have been stamped."""
     last: float
-    """... and not after this."""
+    """The latest true time at which the entry may have been stamped."""
     stamp: float
     who: str
     timeline: int
@@ -70,15 +81,20 @@ class _Answer(NamedTuple):
 
 
 class Timekeeping:
-    """See the module's text."""
+    """Tracks what each node knows about cluster time, and checks the timestamps of committed entries.
+
+    The simulation reports restarts, messages, leader changes and stamped entries as they happen, then calls `check`.
+    Nodes are identified by `name`, and `now` is always true time. `violate(rule, details)` is called for each
+    violation. The module docstring explains the rules.
+    """
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
         self._violate = violate
         self._samples: dict[str, Sample] = {}
         self._answers: dict[tuple[str, str], _Answer] = {}
         self._reigns: dict[str, int] = {}
+        # The true time at which each term's leader started stamping, by term.
         self._begun: dict[int, float] = {}
-        """Term -> when its leader began to stamp."""
         self._late = self._early = self._leapt = 0.0
         self.timelines = 0
         self.timeline_beginnings: list[float] = []
@@ -86,17 +102,17 @@ class Timekeeping:
         self._stamps: dict[tuple[int, int], _Stamp] = {}
 
     def restarted(self, name: str) -> None:
-        """It knows no time any more."""
+        """Record that node `name` restarted, and so lost its knowledge of cluster time."""
         self._samples.pop(name, None)
         self._reigns.pop(name, None)
         self._answers = {k: a for k, a in self._answers.items() if k[0] != name}
 
     def note(self, name: str, now: float) -> Note:
-        """For a message that `name` sends with its time."""
+        """Return the `Note` to attach to a message in which node `name` sends its cluster time."""
         return Note(now, self._samples.get(name))
 
     def heard(self, name: str, term: int, note: Note, now: float) -> None:
-        """`name` accepts an append of `term`."""
+        """Record that node `name` accepted an append from the leader of `term`. The newest sample is kept."""
         if note.known is None:
             return
         sample = Sample(term, note.sent, now, note.known.timeline)
@@ -105,26 +121,33 @@ class Timekeeping:
             self._samples[name] = sample
 
     def answered(self, name: str, peer: str, term: int, note: Note, now: float) -> None:
-        """The leader `name` of `term` gets what `peer` knows."""
+        """Record that `peer` told node `name`, the leader of `term`, what it knows about cluster time."""
         if note.known is not None:
             self._answers[name, peer] = _Answer(term, now, note.sent, note.known)
 
     def lateness(self, name: str) -> float:
-        """How late `name`'s cluster time may be, in seconds."""
+        """Return how far the cluster time of node `name` may lag because of message delay, in seconds."""
         sample = self._samples.get(name)
         return 0.0 if sample is None else sample.received - sample.sent
 
     def goes_on(self, name: str, term: int, now: float) -> bool:
-        """`name` leads; whether it has led in this term, and known the time, before."""
+        """Return whether `begins` was already called for leader `name` in `term`.
+
+        If so, also refresh the leader's sample, since a leader is the source of cluster time and cannot be stale.
+        """
         if self._reigns.get(name) != term:
             return False
         self._samples[name] = Sample(term, now, now, self._samples[name].timeline)
         return True
 
     def begins(self, name: str, term: int, now: float, voters: Collection[str], stamped: int) -> None:
-        """Note that `name` begins to lead, by the votes of `voters`, and knows the time.
+        """Record that node `name`, elected by `voters`, starts stamping entries in `term`, and widen the tolerances.
 
-        `stamped` is the last term that has a stamp which is committed, or which is in the log of `name` and so will be.
+        The leader continues from its own sample, or else from a voter's recent answer. With neither, it starts a new
+        timeline.
+
+        `stamped` is the latest term that has a stamped entry which is committed, or which is in the new leader's log
+        and so will be.
         """
         self._reigns[name] = term
         sample = self._samples.get(name)
@@ -138,18 +161,19 @@ class Timekeeping:
         since = sample.sent
         if sample.term < stamped:
             self._leapt += self._late
-            # Who led before has gone its own way since the first of those took over whose time nobody knows any more.
+            # The sample predates the last stamped term. The leaders since then drifted independently of it, so count
+            # the drift from when the first of them took over.
             since = min([since, *(at for later, at in self._begun.items() if later > sample.term)])
         self._begun[term] = now
         running = RATE * (now - since)
         if asked:
-            self._leapt += running  # whom it has asked may not have heard how the last leader steered
+            self._leapt += running  # the peer that was asked may have missed the last leader's corrections
         self._late += sample.received - sample.sent + running
         self._early += running
         self._samples[name] = Sample(term, now, now, sample.timeline)
 
     def allow_jump(self, name: str, now: float) -> bool:
-        """Begin a timeline, because the leader `name` is about to end holding the time back."""
+        """Start a new timeline, because leader `name` is about to stop holding the time back. Always returns True."""
         self.timelines += 1
         self.timeline_beginnings.append(now)
         self._samples[name] = self._samples[name]._replace(timeline=self.timelines)
@@ -169,7 +193,7 @@ class Timekeeping:
         return Sample(latest, sample.sent, sample.received + worst.received - worst.sent, sample.timeline)
 
     def stamped(self, name: str, index: int, term: int, stamp: int, began: float, now: float) -> None:
-        """The leader `name` wrote a stamped entry at a moment between `began` and `now`."""
+        """Record that leader `name` wrote an entry with timestamp `stamp` (ms) between true times `began` and `now`."""
         sample = self._samples.get(name)
         if sample is not None:
             self._stamps[index, term] = _Stamp(
@@ -177,12 +201,12 @@ class Timekeeping:
             )
 
     def course(self, place: tuple[int, int]) -> Course | None:
-        """Of the stamp of the entry (index, term)."""
+        """Return the `Course` of the entry at `place`, an (index, term) pair, or None if no timestamp was recorded."""
         stamp = self._stamps.get(place)
         return None if stamp is None else Course(stamp.timeline, stamp.leapt)
 
     def check(self, committed: list[tuple[int, int]]) -> None:
-        """The stamps of the committed (index, term), in order."""
+        """Check each timestamp against the previous one. `committed` has each entry's (index, term), in log order."""
         before: _Stamp | None = None
         for place in committed:
             stamp = self._stamps.get(place)

@@ -1,6 +1,8 @@
-"""A small simulator of the certificate protocol, with the real decisions and the real state machine.
+"""A small simulator for the certificate protocol, using the real `decide` function and the real `ClusterMachine`.
 
-Disks, links, keys and crashes are stand-ins. A seeded adversary chooses who runs, leads, crashes and is down.
+Raft is replaced by one shared log, which each node applies at its own pace. Disks, links, keys and crashes are modeled
+too: a certificate is just a generation number. A seeded random generator chooses which node runs next, which one leads,
+and when a node crashes. Tests take nodes down with `World.stop`.
 """
 
 from __future__ import annotations
@@ -44,11 +46,11 @@ from tests.support.cluster_log import Log, Rows, genesis, key, minting, pin, vou
 
 GENESIS = genesis(["c1", "mail", False, "mta/1", SCHEMA, "standalone", "n1"], ["n1", "mx1", "192.0.2.1", 9777, "mta/1"])
 ROUND_MS = 40
-"""How far cluster time goes in a round, when it goes."""
+"""How far cluster time advances per round, in a `World` created with `time=True`."""
 
 
 def join(log: Log, node: str, *, observer: bool = False) -> Log:
-    """Invite the node, and begin the generation that lets it in."""
+    """Append to `log` an invitation for `node` and the start of the generation that admits it. Return `log`."""
     log.apply(invitation_verb(observer), f"t-{node}", b"k" * 32, f"mx{node[1:]}", 3600, [])
     csr = b"csr-" + node.encode()
     address = (f"192.0.2.{node[1:]}", 9777)
@@ -58,12 +60,12 @@ def join(log: Log, node: str, *, observer: bool = False) -> Log:
 
 
 def three() -> Log:
-    """Three voters, nothing under way."""
+    """Return the log of a cluster with three voters and no change in progress."""
     return joined_by("n2", "n3")
 
 
 def joined_by(*nodes: str) -> Log:
-    """The founder and these as voters, nothing under way."""
+    """Return the log of a cluster whose voters are the founder, n1, and `nodes`, with no change in progress."""
     log = Log()
     log.apply(*GENESIS)
     for node in nodes:
@@ -82,7 +84,13 @@ def joined_by(*nodes: str) -> Log:
 
 
 class Node:
-    """A node as far as the lifecycle sees it: a disk, links, and a replica that lags and falls back at a restart."""
+    """A model of one node: its certificate files, its links, and a replica that may lag behind the shared log.
+
+    Generations are identified by number. `requests` holds the node's outstanding certificate requests, `stored` the
+    generations for which it has a certificate, `rooted` those whose root it has, and `on_disk` those with any file. The
+    node shows the certificate of generation `presented`, and accepts those in `trusted`. `links` maps each connected
+    peer to the generation that this node presented to it.
+    """
 
     def __init__(self, world: World, node: str) -> None:
         self.world, self.id = world, node
@@ -96,13 +104,13 @@ class Node:
         self.trusted: tuple[int, ...] = ()
         self.spare = b""
         self.awaiting = 0
-        self.asked: set[int] = set()  # generations that it was let into with the key of its way back: durable
+        self.asked: set[int] = set()  # durable: the generations started by its readmission requests
         self.applied = 0
         self.rows = Rows()
         self.restart()
 
     def restart(self) -> None:
-        """Volatile state is gone; the tables are those of an earlier checkpoint."""
+        """Simulate a restart: drop the volatile state, and roll the tables back to a random recent checkpoint."""
         self.links: dict[str, int] = {}
         self.awaiting = 0
         checkpoint = self.world.random.randint(max(0, self.applied - 6), self.applied)
@@ -121,7 +129,7 @@ class Node:
             self.applied += 1
 
     def can_link(self, other: Node) -> bool:
-        """Whether a handshake between the two succeeds now."""
+        """Return whether a TLS handshake between this node and `other` would succeed now."""
         live = self.world.log.view.live()
         return (
             self.up
@@ -133,11 +141,11 @@ class Node:
 
     @property
     def heard(self) -> bool:
-        """Whether entries reach this node, and its commands the leader."""
+        """Whether this node is the leader or is linked to it, and so can receive entries and propose commands."""
         return self.world.leader == self.id or self.world.leader in self.links
 
     def step(self) -> Iterator[None]:
-        """One round of the reconciler; it may crash wherever it yields."""
+        """Run one round of the reconciler. Each `yield` is a point at which the caller may crash the node."""
         if not self.up:
             return
         if self.heard:
@@ -234,13 +242,18 @@ class Node:
                 raise AssertionError(action)
 
     def endorse(self, sequence: int, digest: bytes) -> None:
-        """Durably, before it is said: never two for one number."""
+        """Durably record an endorsement before it is proposed. Assert that no other digest has the same `sequence`."""
         assert self.endorsed.setdefault(sequence, digest) == digest, (
             f"{self.id} endorses two manifests number {sequence}"
         )
 
     def catch_up(self) -> Iterator[None]:
-        """Over a stranger's connection to any member that is up: the public chain, then a certificate."""
+        """Model readmission: fetch the public chain, and then a certificate, from any member that is up.
+
+        This needs no link, because the node connects as an unknown peer. If the active or pending generation has a
+        certificate for a key that the node holds, the node installs it. Otherwise it requests a new generation, and
+        waits for that.
+        """
         asked = [each for each in self.world.nodes if each.up and each is not self]
         view = self.world.log.view
         me = view.live().get(self.id)
@@ -266,7 +279,7 @@ class Node:
                     if error.code not in ("generation-under-way", "not-asleep"):
                         raise
         elif view.newest > self.awaiting or (view.pending is None and view.active.number < self.awaiting):
-            self.awaiting = 0  # given up
+            self.awaiting = 0  # the awaited generation was abandoned, so ask again
 
     def take(self, number: int, roots: list[int], view: ClusterView) -> None:
         self.requests.pop(number, None)
@@ -291,7 +304,11 @@ class Node:
 
 
 class World:
-    """A cluster of `Node`s over one log. With `time` its deadlines pass; without, everybody is waited for."""
+    """A simulated cluster of `Node`s that share one log.
+
+    If `time` is true, cluster time advances each round, so deadlines expire and slow nodes can be left behind.
+    Otherwise time stands still, and the protocol waits for every node.
+    """
 
     def __init__(self, seed: int, *, time: bool = False) -> None:
         self.random = random.Random(seed)
@@ -312,14 +329,15 @@ class World:
         return self.nodes[-1]
 
     def node(self, node: str) -> Node:
-        """The node of that id."""
+        """Return the node with the id `node`."""
         return next(each for each in self.nodes if each.id == node)
 
     def check(self) -> None:
-        """Assert that the chain obeys its rules and, while nobody is left behind, that any two members can link.
+        """Assert the invariants: the chain is valid and, unless time advances, any two non-observers can link.
 
-        Two members can link if each trusts what the other presents, and has its pin. Observers may be left behind at
-        any time, but they count for no majority, and each generation has a certificate for their standing requests.
+        Two members can link if each trusts the generation that the other presents, and the other's certificate is
+        pinned. Observers may be left behind at any time, but they never count toward a majority, and each generation
+        includes a certificate for their standing requests.
         """
         self.check_chain()
         self.check_observers()
@@ -332,7 +350,7 @@ class World:
             assert pin(one.presented, one.id) in self.log.view.members[one.id].pins
 
     def check_observers(self) -> None:
-        """No observer votes or endorses, and none with a standing request is left out of a generation."""
+        """Assert that no observer votes or endorses, and that a pending generation covers their standing requests."""
         view = self.log.view
         if observers := view.observers():
             assert observers.isdisjoint(self.voters)
@@ -342,11 +360,11 @@ class World:
                 assert observers & view.standing.keys() <= view.pending.requests.keys()
 
     def check_chain(self) -> None:
-        """Each link follows the one before and is endorsed by a majority of its voters."""
+        """Assert that each link in the manifest chain follows its predecessor, endorsed by a majority of its voters."""
         if len(self.log.commands) == self.checked:
             return
         self.checked = len(self.log.commands)
-        chain = ClusterTables(self.log.rows).links()[-3:]  # the others were checked when they were new
+        chain = ClusterTables(self.log.rows).links()[-3:]  # older links were checked when they were new
         for before, link in pairwise(chain):
             known, current = before.content(), link.content()
             assert current.previous == before.digest and current.sequence > known.sequence
@@ -354,13 +372,13 @@ class World:
             assert len(signed) > len(known.voters) / 2, (current, signed)
 
     def has_quorum(self) -> bool:
-        """Whether the leader can commit anything: it reaches a majority of the voters."""
+        """Return whether the leader is up and reaches a majority of the voters, and so can commit."""
         leader = self.node(self.leader)
         reached = {each for each in self.voters if each == leader.id or each in leader.links}
         return leader.up and len(reached) > len(self.voters) / 2
 
     def lead(self) -> None:
-        """Somebody else leads: who is up and has the newest log."""
+        """Elect a random running voter, possibly the current leader, and bring its replica up to date."""
         able = [each for each in self.nodes if each.up and each.id in self.voters and each.id in self.log.view.live()]
         if able:
             chosen = self.random.choice(able)
@@ -368,7 +386,7 @@ class World:
             self.leader = chosen.id
 
     def cut(self) -> None:
-        """Links end when a peer is down, removed or shows what is not trusted any more."""
+        """Drop each link on which either end is down, was removed, or presented a generation no longer trusted."""
         live = self.log.view.live()
         for one in self.nodes:
             for other in list(one.links):
@@ -379,7 +397,7 @@ class World:
                     far.links.pop(one.id, None)
 
     def link(self, chance: float = 0.5) -> None:
-        """New links, between whoever can."""
+        """Connect each unlinked pair of nodes whose handshake would succeed, with probability `chance`."""
         for one in self.nodes:
             for other in self.nodes:
                 fresh = one.id < other.id and other.id not in one.links
@@ -403,7 +421,7 @@ class World:
             self.lead()
 
     def settled(self) -> bool:
-        """Whether nothing is left to do anywhere."""
+        """Return whether the cluster has converged: all members are up and current, and no change is in progress."""
         view = self.log.view
         members = [each for each in self.nodes if each.id in view.live()]
         voting = {each.id for each in members} - view.observers()
@@ -415,7 +433,7 @@ class World:
         ) and all(view.standing.get(each) == self.node(each).spare for each in view.observers())  # fmt: skip
 
     def run(self, crash: float, rounds: int = 20_000) -> None:
-        """Until all is settled."""
+        """Run up to `rounds` rounds, until the cluster has settled. `crash` is the crash probability per step."""
         for _ in range(rounds):
             if self.settled():
                 return
@@ -424,7 +442,7 @@ class World:
         raise AssertionError(f"not settled: leader {self.leader}, voters {self.voters}, {states}, {self.log.view}")
 
     def until(self, phase: str, crash: float = 0.0) -> None:
-        """Until the generation under way is in that phase; "active" when none is."""
+        """Run rounds until the pending generation is in `phase`. Pass "active" to wait until none is pending."""
         for _ in range(20_000):
             pending = self.log.view.pending
             if (pending.phase if pending else "active") == phase:
@@ -433,7 +451,7 @@ class World:
         raise AssertionError(f"never in phase {phase}: {self.log.view.pending}")
 
     def stop(self, node: str) -> None:
-        """The node is down."""
+        """Take `node` down, discarding its volatile state. If it was the leader, elect another."""
         found = self.node(node)
         found.up = False
         found.restart()
@@ -442,11 +460,15 @@ class World:
             self.lead()
 
     def start(self, node: str) -> None:
-        """It is up again, with what its disk has."""
+        """Bring `node` back up, with only its durable state."""
         self.node(node).up = True
 
     def admit(self, node: str, crash: float, *, observer: bool = False) -> None:
-        """A joiner: its bundle holds what its disk has when it starts."""
+        """Add `node` to the cluster, and run until the cluster has settled.
+
+        The new node starts with what a join bundle would put on its disk: its certificate, and the roots of the active
+        and the new generation.
+        """
         join(self.log, node, observer=observer)
         while not (self.log.view.pending and self.log.view.pending.root):
             self.round(crash)
@@ -460,7 +482,7 @@ class World:
         self.run(crash)
 
     def finish(self, number: int) -> None:
-        """Until every node there is trusts the generation: only then can the joiner link with all."""
+        """Step all nodes until every running voter trusts generation `number`, so that a joiner can link with them."""
         while not all(number in each.trusted for each in self.nodes if each.up and each.id in self.voters):
             for each in self.nodes:
                 for _ in each.step():
