@@ -64,14 +64,14 @@ def backup() -> None:
 )
 @click.option("--with-mail", is_flag=True, help="Include the held messages. Those that this host lacks are fetched.")
 def write(file: Path, local: bool, with_mail: bool) -> None:
-    """Write the replicated state to the new FILE.
+    """Write a backup of the replicated state to FILE.
 
-    FILE may be - for standard output. The cluster keeps working during the backup. The file holds all replicated data,
-    such as the configuration, the greylist and the members, but no private keys. It is not encrypted, and only its
-    owner can read it.
+    FILE must not exist yet, and may be - for standard output. The cluster keeps working during the backup. The file
+    contains all replicated data, such as the configuration, the greylist and the members, but no private keys. It is
+    not encrypted, and is readable only by its owner.
 
-    The file has only the envelopes of held mail, unless you give --with-mail. If no host can supply one of the
-    messages, the file is written without that message, and the exit code is 19.
+    Without --with-mail, only the envelopes of held mail are included. If no host can supply one of the messages, the
+    backup is written without it, and the exit code is 19.
     """
     if str(file) != "-":
         found = control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
@@ -142,9 +142,9 @@ def _stored(file: Path) -> Iterator[Path]:
 @backup.command()
 @file_argument
 def verify(file: Path) -> None:
-    """Check the backup FILE and show its content. No node has to be running. FILE may be - for standard input.
+    """Verify the backup FILE and show its contents. No running node is needed. FILE may be - for standard input.
 
-    The exit code is 19 if the file was written with --with-mail, but lacks some held messages.
+    The exit code is 19 if the file was written with --with-mail but is missing some held messages.
     """
     with _stored(file) as stored:
         summary = raftcluster.backup.verify(stored)
@@ -164,7 +164,7 @@ def verify(file: Path) -> None:
 )
 @click.option("--off", is_flag=True, help="End the schedule. The files stay.")
 def schedule(folder: Path | None, every: float | None, keep: int | None, with_mail: bool | None, off: bool) -> None:
-    """Have this node write backups to FOLDER regularly. Without arguments, show the schedule and its files."""
+    """Schedule regular backups to FOLDER on this node. Without arguments, show the schedule and its files."""
     given: dict[str, Any] = {
         "folder": folder and str(folder.absolute()),
         "every": every,
@@ -210,13 +210,13 @@ def _show_summary(found: dict[str, Any]) -> None:
 )
 @reason_option
 def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, today: str | None, reason: str) -> None:
-    """Create a cluster with the state in the backup FILE.
+    """Create a cluster from the backup FILE.
 
-    FILE may be - for standard input. This host becomes the only member. The output says how to start it. The
-    cluster has a new id and new certificates, so the other hosts have to join it.
+    FILE may be - for standard input. This host becomes the only member, and the output explains how to start it. The
+    cluster gets a new id and new certificates, so the other hosts have to join it.
 
     Without --node, the node takes the name of the member in the backup that matches this host's name or address. If no
-    member matches, the node is named after the host, and the command prints a warning.
+    member matches, the node is named after the host, and a warning is printed.
     """
     program = load_app(app)
     if click.get_current_context().get_parameter_source("node_name") is ParameterSource.DEFAULT:
@@ -269,11 +269,10 @@ def _show_preview(preview: dict[str, Any]) -> None:
 @app_option
 @reason_option
 def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None, reason: str) -> None:
-    """Make this node a new cluster after the loss of a majority.
+    """Form a new cluster from this node after losing the quorum.
 
-    Use this command only if the quorum is lost for good. First stop the node on each surviving host, and
-    compare what `recover --preview` prints there. Then recover one of them. The other survivors have to join the new
-    cluster.
+    Use this command only if the quorum is permanently lost. First stop the node on each surviving host, and compare the
+    output of `recover --preview` on each. Then recover one of them. The other survivors have to join the new cluster.
     """
     program = load_app(app, "machines", "extensions", "features")
     if is_preview or (confirm is None and not output.is_json()):

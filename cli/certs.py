@@ -31,7 +31,7 @@ POLL_SECONDS = 1.0
 @json_option
 @click.pass_context
 def certs(ctx: click.Context) -> None:
-    """Show the certificates. Subcommands renew and check them."""
+    """Show, renew and verify the cluster's certificates. Without a subcommand, show them."""
     if ctx.invoked_subcommand is None:
         ctx.invoke(show)
 
@@ -92,7 +92,7 @@ def _wait(certificates: Any, number: int) -> None:
 
 @certs.command()
 def verify() -> None:
-    """Check the certificates and keys in the data directory. The node need not run."""
+    """Verify the certificates and keys in the data directory. The node does not have to be running."""
     report = raftcluster.verify_certificates(data_directory())
     output.result(asdict(report), output.facts)
     if report.problems:
@@ -106,10 +106,10 @@ def verify() -> None:
 @click.option("--no-mail", is_flag=True, help="Required if the cluster was created with `init --no-mail`.")
 @realm_option
 def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, realm: str | None) -> None:
-    """Join by files, step 1: write this new host's request to FILE.
+    """Offline join, step 1: write this host's request to FILE.
 
-    Use these steps if the new host cannot reach a member yet. The command also creates the host's private key, which
-    stays on this host. Copy FILE to a member, and run `certs export` there.
+    Use these steps if the new host cannot reach a member yet. This step also creates the host's private key, which
+    stays on the host. Copy FILE to a member, and run `certs export` there.
     """
     made = raftcluster.request_certificate(
         data_directory(), file, mail=not no_mail, realm=realm, **load_app(app), **new
@@ -126,9 +126,9 @@ def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, rea
 @observer_option
 @reason_option
 def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
-    """Join by files, step 2: on a member, admit the host.
+    """Offline join, step 2: admit the new host on a member.
 
-    The command writes the new host's certificates to DIR. Copy DIR to that host, and run `certs import` there.
+    Writes the new host's certificates to DIR. Copy DIR to that host, and run `certs import` there.
     """
     content = read_limited(file, limits.CARRIED_BYTES, "name the file of `certs request`")
     bundle = control().certs.export(content, observer=observer, reason=reason, author=author())
@@ -142,5 +142,5 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 @certs.command("import")
 @folder_argument
 def import_(folder: Path) -> None:
-    """Join by files, step 3: on the new host, read DIR. The output says how to start the node."""
+    """Offline join, step 3: import DIR on the new host. The output explains how to start the node."""
     show_joined(raftcluster.import_bundle(data_directory(), folder))

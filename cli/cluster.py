@@ -123,7 +123,7 @@ def init(
     reason: str,
     if_needed: bool,
 ) -> None:
-    """Create a cluster with this host as its only node. The output says how to start it."""
+    """Create a cluster with this host as its only node. The output explains how to start it."""
     if if_needed and _reports_existing(new["node"], name, mail=not no_mail):
         return
     cluster_id = raftcluster.init(
@@ -158,10 +158,10 @@ def init(
 @reason_option
 @if_needed_option
 def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) -> None:
-    """Join a cluster through its member at ADDRESS (HOST:PORT). The output says how to start the node.
+    """Join a cluster through its member at ADDRESS (HOST:PORT). The output explains how to start the node.
 
-    The command reads the token of `raftcluster invite` from standard input, or prompts for it at a terminal. With
-    --if-needed, it reads no token and does nothing if the data directory already holds a node.
+    Reads the token from `raftcluster invite` on standard input, or prompts for it at a terminal. With --if-needed, does
+    nothing and reads no token if the data directory already contains a node.
     """
     if if_needed and _reports_existing(new["node"]):
         return
@@ -187,8 +187,8 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
     Use this command on a stopped node whose data is damaged, differs from that of the other members, or was rolled back
     to an earlier state. The node keeps its name, addresses, local settings and logs.
 
-    The command asks the members that the node knows, or the member at ADDRESS (HOST:PORT). The other members must have
-    a quorum without this node. If the command is interrupted, run it again.
+    Contacts the members that the node knows, or the member at ADDRESS (HOST:PORT). The other members must have a quorum
+    without this node. If the command is interrupted, run it again.
     """
     program = load_app(app)
     token = read_token() if has_token else None
@@ -206,8 +206,9 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
 def status(watch: bool) -> None:
     """Show this node, the leader and the state of each member. Works without a quorum.
 
-    If something is wrong, the output begins with the cause and with numbered alternatives. Take the first one whose
-    conditions hold. If no node answers, the output says whether it is stopped, cannot start, or hangs.
+    If something is wrong, the output starts with the cause and a numbered list of possible fixes. Use the first one
+    whose conditions apply. If the node does not answer, the output shows whether it is stopped, fails to start, or
+    hangs.
     """
     # A stalled node reports the stall only after the call timeout, so allow extra time for that answer to arrive.
     client = control(limits.CALL_SECONDS + _ANSWER_MARGIN)
@@ -234,7 +235,7 @@ def transfer(node: str | None, reason: str) -> None:
     """Transfer leadership to another voter.
 
     NODE is a name or a node id. Without NODE, the most up-to-date voter becomes the leader. For the next 15 minutes,
-    the cluster does not move the leadership to a nearer or a preferred member.
+    the cluster does not move leadership to a closer or preferred member.
     """
     leader = control().transfer(node, reason=reason, author=author())
     name = next((each["name"] for each in control().members.list() if each["node_id"] == leader), leader)

@@ -135,13 +135,14 @@ def set_(
     reason: str,
     if_needed: bool,
 ) -> None:
-    """Set KEY on every node to VALUE or to the content of a file.
+    """Set KEY on every node to VALUE or to the contents of a file.
 
     A value that is valid JSON, such as 5, true, "text" or [1, 2], is parsed as JSON. Any other value is stored as text,
-    except that a malformed JSON object or list is refused. If `config schema` lists the key as text or as a switch,
-    VALUE is read as that type.
+    except that a malformed JSON object or list is rejected. If `config schema` lists the key as a string or a boolean,
+    VALUE is parsed as that type.
 
-    A file may be in UTF-8, UTF-16 or Windows-1252. A value may have at most 1 MiB, and its file at most 4 MiB.
+    A file may be encoded in UTF-8, UTF-16 or Windows-1252. The maximum size is 1 MiB for a value, and 4 MiB for its
+    file.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either VALUE or --file")
@@ -221,7 +222,7 @@ def _parse(text: str, name: str) -> Any:
 @local_option
 @reason_option
 def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
-    """Unset KEY on every node. Its history remains."""
+    """Unset KEY on every node. Its history is kept."""
     if is_local:
         control().config.delete_local(key)
         output.result({"key": key}, f"{key} unset on this node")
@@ -246,7 +247,7 @@ def history(key: str) -> None:
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Number of changes.")
 @click.option("--before", type=int, help="Only changes at revisions below this one.")
 def log(prefix: str, limit: int, before: int | None) -> None:
-    """Show the latest changes of keys that begin with PREFIX."""
+    """Show recent changes to keys that start with PREFIX."""
     columns = ("revision", "time", "author", "node", "key", "value", "reason")
     output.result(
         control().config.log(prefix, limit=limit, before=before),
@@ -260,7 +261,7 @@ def log(prefix: str, limit: int, before: int | None) -> None:
 def at(moment: float, prefix: str) -> None:
     """Show the configuration as it was at MOMENT.
 
-    MOMENT is a revision or a local time. With PREFIX, only the keys that begin with PREFIX are shown.
+    MOMENT is a revision or a local time. With PREFIX, only keys that start with PREFIX are shown.
     """
     output.result(
         control().config.at(to_revision(moment), prefix),
@@ -275,9 +276,9 @@ def at(moment: float, prefix: str) -> None:
 @click.argument("second", type=Moment(), required=False)
 @prefix_option
 def diff(first: float, second: float | None, prefix: str) -> None:
-    """Show the values that differ between two moments.
+    """Show the values that differ between two points in time.
 
-    FIRST and SECOND are each a revision or a local time. Without SECOND, the command compares with the present.
+    FIRST and SECOND are each a revision or a local time. SECOND defaults to the present.
     """
     until = None if second is None else to_revision(second)
     output.result(
@@ -293,7 +294,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 @prefix_option
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
-    """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. All keys change at once."""
+    """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. The change is atomic."""
     revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
     if prefix and not revision and not control().config.keys(prefix):
         progress(f"warning: no key begins with {prefix} (see `config keys`; for a shared file use `files rollback`)")
@@ -305,11 +306,11 @@ def rollback(moment: float, prefix: str, reason: str) -> None:
 @config.command()
 @click.option("--offline", is_flag=True, help="Read the data directory of a stopped node.")
 def verify(offline: bool) -> None:
-    """Check that the configuration's history is unaltered.
+    """Verify that the configuration's history is unaltered.
 
-    The history is a chain of hashes. The command checks the chain and prints its latest digest, which is the same on
-    all nodes at the same revision. If you keep that digest elsewhere, you can prove later that nothing before it was
-    altered. If the chain is broken, the command names the first wrong revision, and the exit code is 14.
+    The history is a hash chain. This command verifies the chain and prints its latest digest, which is the same on all
+    nodes at the same revision. If you store that digest elsewhere, you can prove later that nothing before it was
+    altered. If the chain is broken, the first bad revision is printed, and the exit code is 14.
     """
     found = raftcluster.verify_config(data_directory())._asdict() if offline else control().config.verify()
     if found["bad"] is not None:
@@ -319,9 +320,9 @@ def verify(offline: bool) -> None:
 
 @config.command()
 def applied() -> None:
-    """Show the revision that each node's program has applied.
+    """Show the revision that each node's application has applied.
 
-    If a program could not apply a newer revision of the configuration, the command shows why.
+    If an application failed to apply a newer revision of the configuration, the reason is shown.
     """
     client = control()
     output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
@@ -333,7 +334,7 @@ def applied() -> None:
 
 @config.command()
 def schema() -> None:
-    """Show the registered settings of the embedding program."""
+    """Show the settings that the application has registered."""
 
     def show(found: list[SchemaDict]) -> None:
         rows = [
@@ -349,10 +350,10 @@ def schema() -> None:
 @config.command()
 @click.argument("prefix")
 def unregister(prefix: str) -> None:
-    """Let an earlier release of the program register its settings.
+    """Let an older application release register its settings.
 
-    The cluster keeps the newest type that a program has registered for PREFIX. Run this when all hosts have gone back
-    to an earlier release, and then restart the program on one host. No value changes.
+    The cluster keeps the newest type that an application has registered for PREFIX. Run this after downgrading all
+    hosts to an earlier release, and then restart the application on one host. No values are changed.
     """
     version = control().config.unregister(prefix)
     output.result(
@@ -363,7 +364,7 @@ def unregister(prefix: str) -> None:
 @config.command()
 @prefix_argument
 def keys(prefix: str) -> None:
-    """List the keys that begin with PREFIX. Keys below local/ exist only on this node."""
+    """List the keys that start with PREFIX. Keys under local/ exist only on this node."""
     output.result(
         control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
     )
@@ -373,7 +374,7 @@ def keys(prefix: str) -> None:
 @prefix_argument
 @click.option("--since", type=int, help="Begin with the changes after this revision.")
 def watch(prefix: str, since: int | None) -> None:
-    """Print changes as they happen, until interrupted. Only keys that begin with PREFIX are shown."""
+    """Print changes as they happen, until interrupted. Only keys that start with PREFIX are shown."""
     until_interrupted()
     for change in control().config.watch(prefix, since):
         output.result(change, f"{change['revision']}  {change['key']} = {_text(change)}")

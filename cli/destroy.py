@@ -39,11 +39,11 @@ def destroy(
 ) -> None:
     """Destroy the cluster and delete the data of all nodes.
 
-    The command also deletes held mail and firewall rules, and uninstalls the program where `push` has installed it. It
-    leaves the shared tables in place, so that mail keeps flowing.
+    Also deletes held mail and firewall rules, and uninstalls raftcluster where it was installed by `push`. The shared
+    tables are left in place, so that mail keeps flowing.
 
-    Before anything is deleted, a majority of the voters signs a proof of the destruction, the tombstone. A member that
-    is down deletes its data when it returns and gets the tombstone from another host.
+    Before anything is deleted, a majority of the voters signs a proof of the destruction, called the tombstone. A
+    member that is down deletes its data when it comes back and receives the tombstone from another host.
     """
     if tombstone is not None:
         event_id = _bury(read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept"))

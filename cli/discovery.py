@@ -144,8 +144,8 @@ def discover(
 ) -> None:
     """List hosts that could become nodes.
 
-    The command looks for the members of a failover cluster, for VRRP peers, and for the targets of MX and SRV records.
-    It marks hosts that were removed from this cluster. It changes nothing.
+    Looks for failover cluster members, VRRP peers, and the targets of MX and SRV records. Hosts that were removed from
+    the failover cluster are marked as past members. Changes nothing.
     """
     found = raftcluster.discover(providers=providers, domains=domains, nameservers=nameservers, tried=not no_reach)
     output.result(found.as_dict(), lambda _: _show_survey(found))
@@ -154,12 +154,12 @@ def discover(
 @click.command(cls=Command)
 @host_options
 def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
-    """List HOSTS with the problems that keep them from joining.
+    """List HOSTS and any problems that prevent them from joining.
 
-    Despite its name, the command adds no host and changes nothing on HOSTS. To add hosts, use `push`.
+    Despite its name, this command does not add any host or change anything on HOSTS. To add hosts, use `push`.
 
-    Write each host as HOST, HOST:PORT or USER@HOST:PORT, or give - to read the hosts from standard input. The exit code
-    is 16 if there are problems.
+    Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. The exit code is
+    16 if there are problems.
     """
     checked = raftcluster.browse(wanted, **how)
     output.result(checked.as_dict(), lambda _: _show_checked(checked))
@@ -172,10 +172,10 @@ def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
 def preflight(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
     """Check whether HOSTS can become nodes.
 
-    The command checks names, SSH, privileges, Python, disk, clock and firewall. It also checks that all hosts reach
-    each other at the cluster's port, on which each host listens briefly for that purpose. It changes nothing.
+    Checks names, SSH, privileges, Python, disk, clock and firewall. Also checks that all hosts can reach each other on
+    the cluster port, for which each host listens on it briefly. Changes nothing.
 
-    It prints one result for each host and check, and a remedy for each failure. The exit code is 16 if a check fails.
+    Prints one result per host and check, and a remedy for each failure. The exit code is 16 if a check fails.
     """
     report = raftcluster.examine(wanted, **how)
     output.result(report.as_dict(), lambda _: _show_report(report))

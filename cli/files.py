@@ -47,9 +47,9 @@ _show_files = output.records("name", "node", "compressed", "revision", "time", "
 def files() -> None:
     """Keep the same Postfix tables on every mail host.
 
-    Each node writes these shared tables to the folder that `serve --files` names. The ending of a table's name decides
-    what else the node does. It indexes a .table file with postmap, and checks .cidr, .pcre and .regexp files with
-    postmap. It only writes a .txt file.
+    Each node writes these shared tables to the directory given by `serve --files`. The file extension determines what
+    else the node does: .table files are indexed with postmap, .cidr, .pcre and .regexp files are checked with postmap,
+    and .txt files are only written.
     """
 
 
@@ -59,12 +59,12 @@ def files() -> None:
 @force_option
 @change_options
 def put(name: str, file: BinaryIO, **how: Any) -> None:
-    """Share the content of FILE as NAME.
+    """Share the contents of FILE as NAME.
 
-    FILE may be - for standard input. Sharing the same content again changes nothing.
+    FILE may be - for standard input. Sharing the same contents again changes nothing.
 
-    The command shows the result of each host. The exit code is 1 if a running host has a folder for shared tables but
-    has not written the file, or if no host has such a folder.
+    Shows the result for each host. The exit code is 1 if a running host has a directory for shared tables but has not
+    written the file, or if no host has such a directory.
     """
     _report(_results(name, _put(name, _read(name, file, force=how["force"]), how), how))
 
@@ -74,9 +74,9 @@ def put(name: str, file: BinaryIO, **how: Any) -> None:
 @force_option
 @change_options
 def edit(name: str, **how: Any) -> None:
-    """Change NAME in your editor.
+    """Edit the shared file NAME in your editor.
 
-    If someone else changes the file while you edit it, your change is refused, and your text is kept.
+    If someone else changes the file while you are editing it, your change is rejected, and your draft is kept.
     """
     found = control().files.read(name, node=how["node"])
     is_new = how["node"] is not None and found["key"].startswith("files/")
@@ -105,7 +105,7 @@ def edit(name: str, **how: Any) -> None:
 
 @files.command("list")
 def list_() -> None:
-    """Show the files, and the state of each host's folder."""
+    """List the shared files and their state on each host."""
 
     def show(found: dict[str, Any]) -> None:
         _show_files(found["files"])
@@ -121,7 +121,7 @@ def list_() -> None:
 @node_option
 @click.option("--at", type=Moment(), help="Print the text as it was at this revision or local time.")
 def get(name: str, node: str | None, at: float | None) -> None:
-    """Print the text of NAME."""
+    """Print the contents of NAME."""
     found = control().files.read(name, node=node, revision=None if at is None else to_revision(at))
     output.result(found, lambda _: output.echo(found["text"].encode(), nl=False))
 
@@ -132,7 +132,7 @@ def get(name: str, node: str | None, at: float | None) -> None:
 @node_option
 @click.option("--since", type=Moment(), help="Show the changes since this revision or local time.")
 def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None) -> None:
-    """Show the last change of NAME. With FILE, show what `put` would change."""
+    """Show the last change to NAME. With FILE, show what `put` would change."""
     if file is not None and since is not None:
         raise click.UsageError("give either FILE or --since")
     if file is not None:
@@ -165,9 +165,9 @@ def remove(name: str, **how: Any) -> None:
 @click.argument("name", default="")
 @click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Number of changes.")
 def log(name: str, limit: int) -> None:
-    """Show who has changed the shared files, when and why.
+    """Show who changed the shared files, when and why.
 
-    With NAME, only the changes of that file are shown. A change that is shown without a size is a removal.
+    With NAME, only changes to that file are shown. A change without a size is a removal.
     """
     output.result(control().files.log(name, limit=limit), _show_files)
 
@@ -180,7 +180,7 @@ def log(name: str, limit: int) -> None:
 def rollback(moment: float, name: str, reason: str, wait: float) -> None:
     """Restore NAME, or all files, as they were at MOMENT.
 
-    MOMENT is a revision or a local time. The command shows the result of each host.
+    MOMENT is a revision or a local time. Shows the result for each host.
     """
     changes = [
         _results(each["name"], {"revision": each["revision"], "changed": True}, {"node": each["node"], "wait": wait})

@@ -67,10 +67,10 @@ def greylist() -> None:
 @mail_arguments
 @name_option
 def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
-    """Show the answer that a mail would get now, and why.
+    """Show the verdict that a message would get now, and why.
 
-    The command shows the rule that decides, and the time at which the mail would pass. It changes nothing. CLIENT is an
-    IP address. If you give a network, its first address is used. Write the null sender as '<>' or ''.
+    Shows the deciding rule, and the time at which the message would pass. Changes nothing. CLIENT is an IP address; for
+    a network, its first address is used. Specify the null sender as '<>' or ''.
     """
     only_in_json = ("key", "cluster_time_ms", "settings_revision")
     output.result(
@@ -85,8 +85,8 @@ def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
 def stats() -> None:
     """Count triplets and verdicts, in the cluster and per node.
 
-    The count can be higher than the number of triplets that `list` shows. It includes the triplets that you have
-    deleted with `forget`, until the time at which they would have expired.
+    The count can be higher than the number of triplets that `list` shows, because triplets deleted with `forget` are
+    counted until they would have expired.
     """
     output.result(
         control().greylist.stats(),
@@ -103,10 +103,10 @@ def stats() -> None:
 @reason_option
 @if_needed_option
 def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
-    """Show the settings, or change them in the whole cluster.
+    """Show or change the cluster-wide greylist settings.
 
-    Example: `settings delay=4m 'text=Please wait %s s'`. A time is a number of seconds, or has a unit. A switch takes
-    `on` or `off`. NAME=null restores the default. Settings that contradict each other are refused.
+    Example: `settings delay=4m 'text=Please wait %s s'`. Durations are in seconds unless they have a unit. Boolean
+    settings accept `on` or `off`. NAME=null restores the default. Conflicting settings are rejected.
 
     See docs/reference/settings.md in the manual for all settings.
     """
@@ -143,8 +143,8 @@ def learn(logs: tuple[BufferedReader, ...]) -> None:
     """Learn correspondents from Postfix's log.
 
     A correspondent is an address that your users have written to, with `sendmail` or as authenticated clients. Replies
-    from correspondents pass without a wait. A LOG may be compressed with gzip. With `-` as LOG, the command reads
-    standard input until it ends.
+    from correspondents pass without delay. A LOG may be compressed with gzip. Use `-` to read standard input until end
+    of file.
     """
     count = control().greylist.correspondents.add([])  # Fail early, not at the first mail in a pipe.
     for log in logs:
@@ -160,10 +160,10 @@ def learn(logs: tuple[BufferedReader, ...]) -> None:
 @selection_options
 @click.option("--limit", type=click.IntRange(1), help="Maximum number of triplets.", show_default="all")
 def list_(limit: int | None, **selection: Any) -> None:
-    """List the triplets that match all options. With --json, each line of the output is one triplet.
+    """List the triplets that match all options. With --json, print one triplet per line.
 
-    A triplet is a client network, a sender and a recipient. A triplet that changes while the command runs is shown in
-    either its old or its new state.
+    A triplet consists of a client network, a sender and a recipient. A triplet that changes while the command runs is
+    shown in either its old or its new state.
     """
     report = terminal_progress()
 
@@ -191,8 +191,8 @@ def list_(limit: int | None, **selection: Any) -> None:
 def forget(reason: str, **selection: Any) -> None:
     """Delete the triplets that match all options, on all nodes. At least one option is required.
 
-    If you give only --client, the client also loses the exemption that it has earned through mail that passed. A node
-    that is disconnected deletes the triplets when it returns.
+    If --client is the only option, the client also loses the exemption that it earned through mail that passed. A
+    disconnected node deletes the triplets when it reconnects.
     """
     records = control().greylist.records
     report = terminal_progress()
@@ -216,9 +216,9 @@ def forget(reason: str, **selection: Any) -> None:
     help="Format of the file.",
 )
 def export(form: Literal["jsonl", "csv"], file: Path) -> None:
-    """Write all triplets to the new FILE, for `import`. The file ends with a checksum.
+    """Export all triplets to FILE, for `import`. The file ends with a checksum.
 
-    FILE may be - for standard output.
+    FILE must not exist yet, and may be - for standard output.
     """
     count = -2 if form == "jsonl" else -3  # lines that are not triplets
 
@@ -248,8 +248,8 @@ def export(form: Literal["jsonl", "csv"], file: Path) -> None:
 def import_(file: Path, strict: bool, reason: str) -> None:
     """Merge the triplets in FILE into the greylist.
 
-    FILE is a file that `export` has written. Importing it twice is harmless. If the file was edited or truncated, the
-    command imports the complete records, and warns about the other lines.
+    FILE is a file written by `export`. Importing it twice is harmless. If the file was edited or truncated, the
+    complete records are imported, with a warning about the other lines.
     """
     found = control().greylist.records.load(file, author=author(), reason=reason, strict=strict)
     output.result(found, lambda _: output.facts({name: found[name] for name in found if name != "warnings"}))

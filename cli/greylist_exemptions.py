@@ -21,8 +21,8 @@ def exemptions() -> None:
 def show() -> None:
     """Print the built-in providers and role addresses.
 
-    The command always prints both lists. It warns you if the setting `exempt_roles` or `exempt_providers` is off, so
-    that a list does not apply.
+    Both lists are always printed. A warning is shown if a list does not apply because the setting `exempt_roles` or
+    `exempt_providers` is off.
     """
     greylist = control().greylist
     text = greylist.exemptions()
@@ -39,7 +39,6 @@ def renew(reason: str) -> None:
     """Fetch the providers' address ranges from their SPF records.
 
     Mail from these ranges then passes on all nodes. The ranges are stored as the list `provider-ranges`. If a
-    provider's record cannot be read, the command names the provider and keeps its old ranges. Run the command weekly on
-    one host.
+    provider's record cannot be read, the provider is reported and its old ranges are kept. Run this weekly on one host.
     """
     output.result(control().greylist.renew_exemptions(author=author(), reason=reason), output.document)

@@ -81,7 +81,7 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
     `192.0.2.10-192.0.2.20` is added as the networks that cover it.
 
     With --if-needed, nothing is done if the pattern already has an entry with the same effect, comment and lifetime. To
-    change an entry that differs, use --replace.
+    change an existing entry, use --replace.
     """
     kind, patterns = _to_patterns(kind, pattern)
     entry = {"effect": effect, "kind": kind, "comment": comment, "lifetime": expires}
@@ -177,11 +177,11 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
 def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
     """Import entries from files.
 
-    Each FILE is a list of postgrey or sqlgrey, a list of networks, or a Postfix table. Each file is imported as one
-    change on all nodes. A file may have at most 32 MiB, a million lines and 250,000 entries.
+    Each FILE is a postgrey or sqlgrey list, a list of networks, or a Postfix table. Each file is imported as a single
+    change on all nodes. A file is limited to 32 MiB, a million lines and 250,000 entries.
 
-    The command shows each line that it does not import, with the reason. It also shows lines that match different mail
-    here than in the program that they come from. With --json, it prints one line for each file.
+    Shows each line that is not imported, with the reason. Also shows lines that match different mail here than in the
+    program they come from. With --json, prints one line per file.
     """
     if len({how["name"] or path.name for path in paths}) < len(paths):
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
@@ -277,12 +277,12 @@ def show() -> None:
 @name_option
 @click.option("--all", "everything", is_flag=True, help="Show all entries that do not match, not only 20.")
 def test(client: str, sender: str, recipient: str, name: str | None, everything: bool) -> None:
-    """Show which entry decides about a mail.
+    """Show which entry applies to a message.
 
-    The command lists the matching entries first, and then says why each other entry does not match. From imported files
-    it shows only the matching entries.
+    Lists the matching entries first, and then explains why each of the others does not match. For imported files, only
+    matching entries are shown.
 
-    Write the null sender as '<>' or ''.
+    Specify the null sender as '<>' or ''.
     """
 
     def show(found: Mapping[str, Any]) -> None:

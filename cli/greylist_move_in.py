@@ -37,13 +37,13 @@ _COUNTS = {
 @click.option("--dry-run", is_flag=True, help="Show what would be taken, and change nothing.")
 @reason_option
 def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
-    """Take over the data and options of another greylister.
+    """Import the data and options of another greylister.
 
-    The command only reads the other greylister's records, whitelists and options, so that program may keep running. It
-    prints how the two greylisters differ, and the lines for Postfix's main.cf. Running it twice is harmless.
+    The other greylister's records, whitelists and options are only read, so it may keep running. Prints the differences
+    between the two greylisters, and the lines for Postfix's main.cf. Running this twice is harmless.
 
-    Without SOURCE, the command reads the other greylister's database on this host. For postgrey, SOURCE is a database
-    directory or the output of db_dump. For sqlgrey, it is an SQLite file or an SQL dump. For rspamd, it is dump.rdb or
+    Without SOURCE, the other greylister's database on this host is read. For postgrey, SOURCE is a database directory
+    or the output of db_dump. For sqlgrey, it is an SQLite file or an SQL dump. For rspamd, it is dump.rdb or
     redis://HOST:PORT/DB. For csv, it is a file with the columns client, sender and recipient.
 
     See docs/mail/moving-in.md in the manual.

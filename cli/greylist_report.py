@@ -33,9 +33,8 @@ def report(
 ) -> None:
     """Show what greylisting has stopped and delayed.
 
-    The report shows the mail that was never retried, the longest waits with their causes, and totals for each day and
-    host. It is made from the mail logs of all members. If a member does not answer, the report says so, and the exit
-    code is 5.
+    The report covers mail that was never retried, the longest delays and their causes, and totals per day and host. It
+    is built from the mail logs of all members. If a member does not answer, the report says so, and the exit code is 5.
 
     See docs/mail/mail-log.md in the manual.
     """

@@ -31,10 +31,10 @@ class _Plugin(Command):
 )
 @click.pass_context
 def health(ctx: click.Context, timeout: float) -> None:
-    """Check the cluster, for monitoring systems.
+    """Check the cluster's health, for monitoring systems.
 
     Prints one line with the alarms of all members and performance data. The exit code is 0 (ok), 1 (warning), 2
-    (critical, also if the node does not answer) or 3 (unknown: this user may not ask it).
+    (critical, which includes a node that does not answer) or 3 (unknown: this user may not query the node).
     """
     try:
         with explaining_errors(timeout):

@@ -25,10 +25,10 @@ observer_option = click.option(
 @click.command(cls=Command)
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 def artefact(folder: Path) -> None:
-    """Build or verify the installation artefact in FOLDER.
+    """Build or verify the installation artifact in FOLDER.
 
-    An artefact is what `setup` and `push` install. It contains this program and its dependencies as wheels, in the
-    versions that are installed here. Artefacts with the same hash are identical.
+    An artifact is what `setup` and `push` install. It contains raftcluster and its dependencies as wheels, in the
+    locally installed versions. Artifacts with the same hash are identical.
     """
     found = raftcluster.artefact(folder)
     summary = {"version": found.version, "hash": found.hash, "size": found.size}
@@ -118,13 +118,13 @@ def push(
     observers: tuple[str, ...],
     check: bool,
 ) -> None:
-    """Install this program on HOSTS.
+    """Install raftcluster on HOSTS.
 
-    Write each host as HOST, HOST:PORT or USER@HOST:PORT, or give - to read the hosts from standard input. If a node
-    runs on this host, the hosts also join its cluster.
+    Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. If a node is
+    running on this host, the hosts also join its cluster.
 
-    Steps that are already done are skipped. A failed installation is undone, unless the host has already become a
-    member. The exit code is 17 if a step fails on a host.
+    Completed steps are skipped. A failed installation is rolled back, unless the host has already become a member. The
+    exit code is 17 if a step fails on a host.
     """
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")
@@ -159,13 +159,13 @@ def setup(
     observers: tuple[str, ...],
     check: bool,
 ) -> None:
-    """Make a cluster of HOSTS over SSH.
+    """Set up a cluster on HOSTS over SSH.
 
-    The command checks the hosts and installs this program on them. The first host then creates the cluster, and the
-    other hosts join it. If you give no HOSTS at a terminal, the command asks for them.
+    Checks the hosts and installs raftcluster on them. The first host then creates the cluster, and the others join it.
+    At a terminal, prompts for HOSTS if none are given.
 
-    Run the command again to continue after a failure, or to add hosts. It does not change hosts that are already
-    members. The exit code is 16 if a check fails, in which case nothing is changed. It is 17 if a step fails on a host.
+    Run the command again to resume after a failure, or to add hosts. Hosts that are already members are not changed.
+    The exit code is 16 if a check fails, in which case nothing is changed, and 17 if a step fails on a host.
     """
     _end(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check, observers=observers))
 

@@ -71,7 +71,7 @@ class _Main(Commands):
 @click.version_option(package_name="raftcluster", message="%(version)s", help="Print the version and exit.")
 @click.pass_context
 def main(ctx: click.Context, directory: Path) -> None:
-    """Run and manage a cluster of hosts that keep the same data.
+    """Run and manage a cluster of hosts that share the same data.
 
     Mail servers use raftcluster to share one greylist, one quarantine and their Postfix tables. Python programs use
     the library raftcluster to share objects, configuration and leases between hosts. If you need only the library,
@@ -100,7 +100,7 @@ def main(ctx: click.Context, directory: Path) -> None:
 
 @click.command(cls=Command)
 def version() -> None:
-    """Print the versions that a bug report needs."""
+    """Print version information for bug reports."""
     from importlib.metadata import version as installed  # no other command needs it
 
     packages = ("lmdb", "cryptography", "msgpack", "click")

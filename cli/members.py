@@ -38,9 +38,9 @@ force_option = click.option(
 @observer_option
 @reason_option
 def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, reason: str) -> None:
-    """Create a token with which the host NAME can join once.
+    """Create a single-use token that lets the host NAME join.
 
-    Keep the token secret. Nothing but the token is written to standard output, so you can pipe it to `join`.
+    Keep the token secret. Only the token is written to standard output, so you can pipe it to `join`.
     """
     invited = control().members.invite(
         name, ttl, addresses=addresses, observer=observer, reason=reason, author=author()
@@ -62,7 +62,7 @@ def _show_invitation(invited: IssuedInvitationDict) -> None:
 @json_option
 @click.pass_context
 def members(ctx: click.Context, removed: bool) -> None:
-    """List the members. Subcommands change them."""
+    """List or change the cluster's members. Without a subcommand, list them."""
     if ctx.invoked_subcommand is None:
         output.result(control().members.list(removed=removed), _show_members)
 
@@ -78,10 +78,10 @@ def _show_members(found: list[MemberDict]) -> None:
 
 @members.command()
 def features() -> None:
-    """List the cluster's features and the members without them.
+    """List the cluster's features and the members that lack them.
 
     A feature is a change in replicated behavior that comes with an upgrade. The cluster enables a feature once every
-    member supports it. You cannot disable it again, and versions without it cannot join afterwards.
+    member supports it. It cannot be disabled again, and versions without it can no longer join.
     """
     output.result(control().members.features(), output.records("name", "enabled", "missing"))
 
@@ -93,8 +93,8 @@ def features() -> None:
 def remove(name: str, force: bool, reason: str) -> None:
     """Remove the member NAME, whether it is running or not.
 
-    NAME may also be a node id. If the member is the leader, it hands over the leadership first. The command is refused
-    if the other running members would have no quorum, or if the member runs and has the only copies of held messages.
+    NAME may also be a node id. If the member is the leader, it transfers leadership first. The command fails if the
+    other running members would have no quorum, or if the member is running and has the only copies of held messages.
     """
     removed = control().members.remove(name, reason=reason, author=author(), force=force)
     output.result(removed, f"removed {removed['name']}")
@@ -109,7 +109,7 @@ def remove(name: str, force: bool, reason: str) -> None:
 def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: bool, reason: str) -> None:
     """Remove the member OLD and invite the host NEW.
 
-    OLD may be down, and NEW may be the same name as OLD. As with `invite`, nothing but the token is written to standard
+    OLD may be down, and NEW may be the same name as OLD. As with `invite`, only the token is written to standard
     output.
     """
     invited = control().members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author(), force=force)
@@ -121,7 +121,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
 @click.argument("new")
 @reason_option
 def rename(old: str, new: str, reason: str) -> None:
-    """Give the member OLD the name NEW. Its address and data do not change. Restart its node afterwards."""
+    """Rename the member OLD to NEW. Its address and data do not change. Restart its node afterward."""
     member = control().members.rename(old, new, reason=reason, author=author())
     output.result(member, f"{old} is now called {member['name']}, still at {output.address(member)}; restart it")
 
@@ -133,8 +133,8 @@ def rename(old: str, new: str, reason: str) -> None:
 def role(name: str, role: str, reason: str) -> None:
     """Make the member NAME a voter or an observer. The member keeps its data and keeps running.
 
-    An observer has all data and accepts commands, but never votes. The command is refused if the other running voters
-    would have no quorum.
+    An observer has all data and accepts commands, but never votes. The command fails if the other running voters would
+    have no quorum.
     """
     member = control().members.set_role(name, role, reason=reason, author=author())
     output.result(member, f"{member['name']} has the role {role}")
@@ -147,8 +147,8 @@ def role(name: str, role: str, reason: str) -> None:
 def prefer(names: tuple[str, ...], prefers_none: bool, reason: str) -> None:
     """Prefer the members NAMES as the leader.
 
-    NAMES replace the members that you preferred before. A preferred member becomes the leader if it is a voter, is not
-    an arbiter, and has been healthy and up to date for ten seconds.
+    NAMES replace any earlier preference. A preferred member becomes the leader if it is a voter, is not an arbiter, and
+    has been healthy and up to date for ten seconds.
     """
     if bool(names) == prefers_none:
         raise click.UsageError("give either the names of the preferred members or --none")
@@ -159,11 +159,11 @@ def prefer(names: tuple[str, ...], prefers_none: bool, reason: str) -> None:
 @members.command()
 @click.argument("today")
 def confirm_clock(today: str) -> None:
-    """Confirm the leader's clock after the cluster was off for days.
+    """Confirm the leader's clock after days of cluster downtime.
 
-    Run this on the leader when the alarm `clock` asks for it. TODAY is today's date as YYYY-MM-DD, which you take from
-    another source than this host's clock. Cluster time jumps to the clock, and the held mail, triplets and rows that
-    have expired by then are deleted.
+    Run this on the leader when the alarm `clock` asks for it. TODAY is today's date as YYYY-MM-DD; take it from a
+    source other than this host's clock. Cluster time then jumps to the clock's time, and any held mail, triplets and
+    rows that have expired by then are deleted.
     """
     control().members.confirm_clock(today)
     output.result({"today": today}, "the clock is confirmed, and cluster time follows it")
@@ -173,10 +173,10 @@ def confirm_clock(today: str) -> None:
 @click.argument("product")
 @reason_option
 def rename_product(product: str, reason: str) -> None:
-    """Rename the program that embeds the nodes.
+    """Rename the application that embeds the nodes.
 
-    PRODUCT is NAME or NAME/VERSION. Afterwards, restart the nodes one at a time with the new name. Nodes with the old
-    and the new name stay connected meanwhile.
+    PRODUCT is NAME or NAME/VERSION. Afterward, restart the nodes one at a time with the new name. In the meantime,
+    nodes with the old and the new name stay connected.
     """
     control().members.rename_product(product, reason=reason, author=author())
     output.result({"product": product}, f"the product is {product} now; restart the nodes with that name, one by one")
@@ -200,7 +200,7 @@ def move(name: str, address: tuple[str, int], reason: str) -> None:
 @json_option
 @click.pass_context
 def tokens(ctx: click.Context) -> None:
-    """List the invitations. A subcommand revokes one."""
+    """List or revoke invitations. Without a subcommand, list them."""
     if ctx.invoked_subcommand is None:
         output.result(control().tokens.list(), _show_tokens)
 
@@ -214,6 +214,6 @@ def _show_tokens(found: list[InvitationDict]) -> None:
 @click.argument("token_id")
 @reason_option
 def revoke(token_id: str, reason: str) -> None:
-    """Revoke the invitation TOKEN_ID, as `tokens` lists it."""
+    """Revoke the invitation TOKEN_ID, as listed by `tokens`."""
     control().tokens.revoke(token_id, reason=reason, author=author())
     output.result({"token_id": token_id, "revoked": True}, f"revoked {token_id}")

@@ -16,7 +16,7 @@ def notifications() -> None:
 @notifications.command("list")
 @click.option("--all", "everything", is_flag=True, help="Include acknowledged notifications.")
 def list_(everything: bool) -> None:
-    """List the open notifications, oldest first. Acknowledged ones are left out."""
+    """List unacknowledged notifications, oldest first."""
     columns = ("position", "severity", "text", "node", "repeats")
     output.result(control().notifications.list(acknowledged=everything), output.records(*columns))
 
@@ -24,7 +24,7 @@ def list_(everything: bool) -> None:
 @notifications.command()
 @click.argument("position", type=int)
 def ack(position: int) -> None:
-    """Acknowledge a notification for the whole cluster. POSITION is the one that `list` shows."""
+    """Acknowledge a notification for the whole cluster. POSITION is the position shown by `list`."""
     first = control().notifications.acknowledge(position, author=author())
     text = f"{position} is acknowledged" if first else f"{position} was already acknowledged"
     output.result({"position": position, "first": first}, text)
@@ -56,11 +56,11 @@ def publish(severity: str, text: str, key: str, ttl: float, payload: str | None)
     help="Store the consumer's position after this many notifications.",
 )
 def follow(since: int | None, consumer: str | None, batch: int) -> None:
-    """Print notifications as they come, until interrupted.
+    """Print notifications as they arrive, until interrupted.
 
     With --consumer, the cluster remembers how far you have read. It stores the position after every --batch
-    notifications, so a crash repeats at most that many. Only one process at a time can read under a consumer's name.
-    --since applies only to a consumer that has no stored position yet.
+    notifications, so at most that many are repeated after a crash. Only one process at a time can read under a
+    consumer's name. --since applies only to a consumer that has no stored position yet.
     """
     until_interrupted()
     for each in control().notifications.follow(since, consumer=consumer, batch=batch):
@@ -71,7 +71,7 @@ def follow(since: int | None, consumer: str | None, batch: int) -> None:
 @click.argument("consumer")
 @click.argument("position", type=click.IntRange(0))
 def seek(consumer: str, position: int) -> None:
-    """Let CONSUMER continue after POSITION."""
+    """Make CONSUMER resume reading after POSITION."""
     control().notifications.seek(consumer, position)
     output.result({"consumer": consumer, "position": position}, f"{consumer} continues after {position}")
 

@@ -42,11 +42,11 @@ site_options = options(
 
 @click.group(cls=Commands)
 def postfix() -> None:
-    """Check Postfix's configuration, and print what it needs.
+    """Check Postfix's configuration, and print required changes.
 
-    These commands read the configuration of this host's Postfix, and never change it. They ask the running node which
-    features it offers, and at which addresses. An option overrides the node's answer. If no node is running, they
-    consider only the features that you name with options.
+    These commands read the local Postfix configuration, and never change it. They ask the running node which features
+    it offers, and at which addresses. Options override the node's answers. If no node is running, only the features
+    specified by options are considered.
     """
 
 
@@ -55,8 +55,8 @@ def postfix() -> None:
 def lines(config_dir: Path | None, **given: Any) -> None:
     """Print the postconf commands that this site needs.
 
-    The printed commands keep your existing settings. If Postfix needs no change, no commands are printed. A feature
-    that cannot be added safely gets none either: the command then says what to do by hand, and exits with 4. Read the
+    The printed commands preserve your existing settings. If Postfix needs no changes, no commands are printed. For a
+    feature that cannot be added safely, manual instructions are printed instead, and the exit code is 4. Review the
     commands, and then run them as root:
 
     \b
@@ -87,12 +87,12 @@ def _show_lines(result: dict[str, list[str]]) -> None:
 def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
     """Find Postfix settings that keep a feature from working.
 
-    The command checks greylisting, shared tables and the quarantine, and prints a remedy for each finding. An error
-    means that mail is lost or stalls. A warning means that mail flows, but not as intended. The exit code is 16 if
-    there is an error or a warning. It is 0 if there is neither, or if Postfix is not installed.
+    Checks greylisting, shared tables and the quarantine, and prints a remedy for each finding. An error means that mail
+    is lost or stalls. A warning means that mail flows, but not as intended. The exit code is 16 if there is an error or
+    a warning, and 0 if there is neither or if Postfix is not installed.
 
-    It also greets this host's SMTP ports and policy services, without sending mail. It lists what it has seen, and what
-    it could not judge.
+    Also probes this host's SMTP ports and policy services, without sending mail. Lists what was examined, and what
+    could not be evaluated.
     """
     from raftcluster.mail.postfix.examination import Examination, examine
 

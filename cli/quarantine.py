@@ -41,9 +41,9 @@ def quarantine() -> None:
 def list_(newest: int | None, **terms: Any) -> None:
     """List the held messages, oldest first.
 
-    A search also finds an address without its extension, in the form that it had before SRS rewrote it, and in both
-    spellings of an international domain. The column `first` shows the first recipient that matches. The column `why`
-    shows what a filter has written into the message's header.
+    Searches also match an address without its extension, in its original form before SRS rewriting, and in both
+    spellings of an internationalized domain. The `first` column shows the first matching recipient. The `why` column
+    shows what a filter wrote into the message's header.
     """
     found = find_messages({name: value for name, value in terms.items() if value not in (None, "")}, newest)
     ordered = found if newest else reversed(found)
@@ -115,20 +115,19 @@ def release(
     yes: bool,
     **selection: Any,
 ) -> None:
-    """Hand held messages to Postfix.
+    """Release held messages to Postfix.
 
-    With ID and NUMBER, the command releases one message to one recipient. `show` lists the recipients' numbers. The
-    message is handed over once, even if several people release it at the same time. To see whether it has arrived,
-    search Postfix's log for the queue id that the command prints. If a filter has marked the message as malware, the
-    command releases it with a warning.
+    With ID and NUMBER, releases one message to one recipient. `show` lists the recipients' numbers. The message is
+    handed over only once, even if several people release it at the same time. To see whether it arrived, search
+    Postfix's log for the printed queue id. If a filter marked the message as malware, it is released with a warning.
 
-    Without NUMBER, the command releases the messages with the given ids, or the messages that match all options, after
-    you confirm. Each message goes to all recipients that have not got it yet, or only to the one that --recipient
-    names. Messages that a filter has marked as malware are left out.
+    Without NUMBER, releases the messages with the given ids, or those that match all options, after confirmation. Each
+    message goes to all recipients that have not received it yet, or only to the one given by --recipient. Messages that
+    a filter marked as malware are skipped.
 
     With --alone, a host releases a message even without a quorum, and records the release in the cluster later. It also
-    does without the host that has held the message. If that is set up differently, the message may bounce or miss a
-    filter. Only root and the node's user may use --alone.
+    bypasses the host that originally held the message. If that host is set up differently, the message may bounce or
+    miss a filter. Only root and the node's user may use --alone.
     """
     ids = [] if id is None else [id, *number]
     terms = upkeep.given_terms(ids, selection)
@@ -178,7 +177,7 @@ def export(id: str) -> None:
     """Write the message ID, as it was held, to a pipe or a file.
 
     Example: `raftcluster quarantine export ID | rspamc learn_ham`. Only root and the node's user may export a message,
-    and each export is recorded in the audit trail first. With --json, the message is encoded in base64.
+    and each export is first recorded in the audit trail. With --json, the message is base64-encoded.
     """
     if sys.stdout.isatty() and not output.is_json():
         raise Rejected(
@@ -197,11 +196,11 @@ def export(id: str) -> None:
 @click.argument("id", nargs=-1)
 @upkeep.selection_options
 def discard(id: tuple[str, ...], yes: bool, **selection: Any) -> None:
-    """Delete held messages for good, on all nodes. Their files are removed within seconds.
+    """Permanently delete held messages on all nodes. Their files are removed within seconds.
 
-    The command deletes the messages with the given ids, or the messages that match all options. Unless you give exactly
-    one id, it says how many messages it would delete, and asks for confirmation. With --recipient, it keeps a message
-    that has not yet been released to all of its other recipients.
+    Deletes the messages with the given ids, or those that match all options. Unless exactly one id is given, shows how
+    many messages would be deleted and asks for confirmation. With --recipient, a message is kept if it has not yet been
+    released to all of its other recipients.
     """
     terms = upkeep.given_terms(id, selection)
     if len(id) == 1:

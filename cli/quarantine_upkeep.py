@@ -50,13 +50,13 @@ selection_options = options(
 @if_needed_option
 @yes_option
 def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) -> None:
-    """Show the settings, or change them in the whole cluster.
+    """Show or change the cluster-wide quarantine settings.
 
     `retention` is how long mail is held, from 1h to 365d. A change also applies to mail that is already held.
-    `messages` is the greatest number of held messages, up to 1000000. `when_full` says what happens at a limit: with
-    `evict` the oldest messages are deleted, and with `wait` new mail waits in Postfix's queue.
+    `messages` is the maximum number of held messages, up to 1000000. `when_full` determines what happens when a limit
+    is reached: with `evict` the oldest messages are deleted, and with `wait` new mail waits in Postfix's queue.
 
-    NAME=null restores the default. If a change would delete held mail, the command asks for confirmation.
+    NAME=null restores the default. A change that would delete held mail requires confirmation.
     """
     given = {}
     for change in changes:

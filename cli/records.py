@@ -78,9 +78,9 @@ def logs(
 ) -> None:
     """Print the mail log, oldest entry first.
 
-    The mail log has the verdict about each recipient of each message. Each node keeps its own log, which is not
-    replicated. With --all-nodes, the command names on standard error each member that does not answer, and the exit
-    code is then 5.
+    The mail log records the verdict for each recipient of each message. Each node keeps its own log, which is not
+    replicated. With --all-nodes, any member that does not answer is reported on standard error, and the exit code is
+    then 5.
 
     See docs/mail/mail-log.md in the manual for the columns.
     """

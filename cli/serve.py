@@ -224,9 +224,9 @@ def serve(
     no_firewall: bool,
     **settings: Any,
 ) -> None:
-    """Run this node until SIGTERM or SIGINT. It logs to standard error, and ignores SIGHUP.
+    """Run this node until SIGTERM or SIGINT. Logs to standard error, and ignores SIGHUP.
 
-    Most hosts need no option. Each option has an environment variable, which the systemd service reads from
+    Most hosts need no options. Each option has an environment variable, which the systemd service reads from
     /etc/default/raftcluster.
     """
     wants_firewall = _wants_firewall(firewall, no_firewall)

@@ -25,16 +25,15 @@ _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftc
 def verify(ctx: click.Context, within: float | None, offline: bool, app: str | None) -> None:
     """Compare and check the data of all members.
 
-    The members compare their tables at the same position of the log, while the cluster keeps working. Each host also
-    reads its files of held mail, except with --offline. A damaged file counts as damage, and so does a message of which
-    no host has an intact copy.
+    The members compare their tables at the same log position, while the cluster keeps working. Except with --offline,
+    each host also reads its held mail files. A corrupt file counts as damage, and so does a message of which no host
+    has an intact copy.
 
-    The exit code is 0 if everything is equal and intact. It is 14 if the command finds a difference or damage, which it
-    names. It is 5 if the command finds neither, but a member did not answer or there is no quorum. With --offline
-    it is 8 if a file is missing or so damaged that the node refuses to start. A copy without private keys is checked
-    all the same, with a warning.
+    The exit code is 0 if everything is equal and intact, and 14 if a difference or damage is found and reported. It is
+    5 if neither is found, but a member did not answer or there is no quorum. With --offline, it is 8 if a file is
+    missing or so damaged that the node refuses to start. A copy without private keys is still checked, with a warning.
 
-    You need --app only together with --offline, because a running node has already loaded its program.
+    --app is needed only with --offline, because a running node has already loaded its application.
     """
     found: Mapping[str, Any] = (
         raftcluster.scrub(data_directory(), **load_app(app, "machines", "extensions")).values()

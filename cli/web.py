@@ -30,10 +30,10 @@ def web() -> None:
     "--lifetime", type=Duration(), help="Time until the token expires. The default is 12h, or unlimited with --metrics."
 )
 def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
-    """Print a link that signs in to the status page. Keep the link secret. It is valid only at this node.
+    """Print a sign-in link for the status page. Keep the link secret. It is valid only on this node.
 
-    The command works without a quorum. A link to the help desk (--desk) is valid at every host, unless you issue it
-    while there is no quorum.
+    Works without a quorum. A help desk link (--desk) is valid on every host, unless it is issued while there is no
+    quorum.
     """
     status = control().status()
     if desk is not None and not status.get("mail", True):
@@ -62,7 +62,7 @@ def _reach(issued: WebTokenDict) -> str:
 
 @web.command()
 def links() -> None:
-    """List the valid links to the help desk, without their secrets."""
+    """List the valid help desk links, without their secrets."""
     output.result(control().desk_links(), _show_links)
 
 
@@ -78,16 +78,16 @@ def _show_links(found: list[DeskLinkDict]) -> None:
 @click.argument("link_id", metavar="ID")
 @reason_option
 def withdraw(link_id: str, reason: str) -> None:
-    """End one link to the help desk, at every host. `web links` lists the ids."""
+    """Withdraw one help desk link on all hosts. `web links` lists the ids."""
     link = control().withdraw_desk_link(link_id, reason=reason, author=author())
     output.result({**link, "withdrawn": True}, output.text(f"the link {link['id']} of {link['name']} is withdrawn"))
 
 
 @web.command()
 def revoke() -> None:
-    """Invalidate all web tokens of this node. That includes the tokens for metrics.
+    """Invalidate all web tokens of this node. This includes metrics tokens.
 
-    It also ends all links to the help desk, at every host. To end a single link, use `web withdraw`.
+    Also withdraws all help desk links, on all hosts. To withdraw a single link, use `web withdraw`.
     """
     answer: Any = control().revoke_web_tokens(author=author())
     withdrawn = answer["links"] if answer else 0  # A node before 0.3 returns nothing.
