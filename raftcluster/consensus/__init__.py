@@ -25,15 +25,15 @@ The contract between these modules, their users and the storage:
    entry are sent only after all preceding records are durable. Nothing else waits for a disk.
 5. An entry is committed when it is durable on a majority. The leader counts itself only once the entry is durable on
    its own disk, even in a single-node cluster.
-6. Every node applies each committed entry exactly once, in log order. `StateMachine.apply` must depend only on its
-   tables, the command and the stamp. `Rejected`, or any other exception, becomes the command's result, identically on
-   every node. Only a local disk or memory error stops the node, and it does so even if the machine catches it.
-7. The node that received a call answers its caller after applying the entry itself. Results are never sent between
-   nodes. That node learns of the commit immediately; in a busy cluster the other followers learn of it with their next
-   append, within `limits.NOTICE_SECONDS`. Observers and distant voters without callers learn of it later still: see
+6. Every node applies each committed entry once, in log order. `StateMachine.apply` must depend only on its tables, the
+   command and the stamp. `Rejected`, or any other exception, becomes the command's result, identically on every node.
+   Only a local disk or memory error stops the node, and it does so even if the machine catches it.
+7. The node that received a call answers its caller after applying the entry itself, so the leader sends it no result.
+   That node learns of the commit immediately; in a busy cluster the other followers learn of it with their next append,
+   within `limits.NOTICE_SECONDS`. Observers and far voters without callers learn of it later still: see
    `observer_pace`.
 8. A checkpoint stores the tables in one transaction with the index, term, entry, voters and stamp that they correspond
-   to. The log is compacted only up to a durable checkpoint, and after a restart the tables take precedence over the
+   to. The log is compacted only behind a durable checkpoint, and after a restart the tables take precedence over the
    log.
 9. Installing a snapshot replaces first the tables on disk, then the state in memory, then the log. Nothing is applied
    in the meantime.

@@ -149,7 +149,10 @@ class Calls:
     def __init__(
         self, ident: bytes, submission: Submission, submit_index: int, applier: Applier, *, is_unresolved: bool = False
     ) -> None:
-        """`ident` and `submit_index` are the operation's. `applier` supplies exception messages and first uses."""
+        """Track the operation with this `ident` and `submit_index`.
+
+        `applier` supplies what the results lack: exception messages, and the first use of each id.
+        """
         self._applier = applier
         self.ident = ident
         self.submit_index = submit_index

@@ -197,7 +197,10 @@ class ClusterTime:
         return {peer: clocks.wall + self._boot() - clocks.received_at for peer, clocks in self._fresh(term).items()}
 
     def _confirmed(self, median: float, time: float, term: int) -> float | None:
-        """Return the time to steer toward from `time`, at most `median`, or None if no second clock confirms it."""
+        """Return the time to steer toward from `time`, which is at most `median`.
+
+        Returns None if the median is so far ahead that a second clock must confirm it, and none does.
+        """
         if not unconfirmed_ms(time, median) or median - time <= self.believed_ms():
             return median
         walls = sorted([self.wall(), *self._peer_walls(term).values()])

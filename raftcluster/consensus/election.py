@@ -25,7 +25,7 @@ from raftcluster.internal import limits
 NEVER = float("-inf")
 """Timestamp of an event that has not happened yet: infinitely far in the past."""
 PROBE = 0
-"""Round number that marks a pre-vote as a *probe*, which never leads to an election.
+"""Round number that marks a pre-vote as a *probe*, whose grants do not count toward starting an election.
 
 By granting a probe, a voter shows that it hears the sender but no leader. A probe is sent in two cases: by a voter that
 still hears the leader, in reply to a pre-vote; and unsolicited, by a distant follower whose link to the leader has
@@ -68,7 +68,7 @@ class Election:
         """When the last append from a current leader arrived."""
         self.transfer_term = -1
         """Term whose leader asked this node to campaign immediately."""
-        # Term in which a candidate requested votes as the target of a leadership transfer.
+        # Term in which a candidate requested votes because its leader had asked it to take over.
         self._handed_over_term = -1
         # Since when every append has reported that the leader's majority answers late.
         self._late_since: float | None = None
@@ -121,7 +121,7 @@ class Election:
 
     @property
     def is_handed_over(self) -> bool:
-        """Whether the current term started with a leadership transfer from the previous leader."""
+        """Whether the current term started because the previous leader asked a voter to take over."""
         return self._engine.term in (self.transfer_term + 1, self._handed_over_term)
 
     def is_leader_missed(self, now: float) -> bool:
@@ -138,7 +138,7 @@ class Election:
     def on_vote_request(self, peer: str, message: Message) -> None:
         """Pass a candidate's vote request to the engine, which decides on the vote.
 
-        While a leader is heard, the request is ignored, unless it is part of a leadership transfer.
+        While a leader is heard, the request is ignored, unless that leader asked the candidate to take over.
         """
         if not message.get("transfer") and self._is_refusing_votes():
             return

@@ -60,7 +60,10 @@ class EntryPace:
         """Earliest time for the next entry, unless it is full. Infinite until an awaited entry is applied."""
 
     def on_appended(self, index: int, operations: int, now: float, round_trip: float) -> None:
-        """Record an appended entry and its number of operations. `round_trip` is the leader's to its majority."""
+        """Record that the leader appended an entry with this many operations.
+
+        `round_trip` is the round-trip time from the leader to its nearest majority.
+        """
         self._mean_operations += (operations - self._mean_operations) * _WEIGHT
         self._last_index = index
         self._appended_at = now

@@ -1,6 +1,6 @@
 """Detection of reused request ids: an id answers only for the state machine and method that it was first used for.
 
-The ring keeps only the result of an id, and its row format must stay compatible with released nodes. Each node
+The ring keeps only the result of an id, and its rows must stay identical to those that released nodes write. Each node
 therefore keeps the entries behind those results in memory, and reads an id's first use from them. It has the entries
 that it applied since startup, and those that were in its log at startup. An id from any other entry is treated as a
 retry, as released nodes treat it.

@@ -32,7 +32,10 @@ RACE_ENTRIES: Final = 8
 CYCLE_ENTRIES: Final = 256
 """Number of entries after which a busy leader starts a new race."""
 SPARED_ENTRIES: Final = 16
-"""Maximum number of consecutive entries withheld. Even the largest then fit in a link's queue and the retained log."""
+"""Maximum number of consecutive entries withheld from a follower.
+
+That many entries fit in a link's queue and in the retained log, even if they have the maximum size.
+"""
 PATIENCE: Final = 2.0
 """Multiple of the last race's median commit latency after which a commit is overdue."""
 SLOW_COMMIT_SECONDS: Final = limits.NOTICE_SECONDS / 4

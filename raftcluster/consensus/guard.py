@@ -133,7 +133,7 @@ class Guard:
             has_tie_break=self.is_on("tie_break"),
         )
         self.is_disk_full = False
-        """Whether the disk is full. The node then accepts heartbeats but no entries, which bounds its memory use."""
+        """Whether the disk is full. The node then accepts heartbeats but no entries, to bound the backlog in memory."""
         self.no_room_until = NEVER
         """Time until which the node requests no missing entries, because it has no disk space for a snapshot."""
         self.is_fetching = False
@@ -203,7 +203,10 @@ class Guard:
     # Outgoing messages, from the engine.
 
     def on_engine_message(self, peer: str, message: Message) -> None:
-        """Correct a message from the engine to `peer`, then send it, hold it until it is durable, or drop it."""
+        """Correct a message from the engine to `peer`, then send, hold or drop it.
+
+        A message that promises something about this node's disk is held until those journal records are durable.
+        """
         kind = message["type"]
         if kind == "append_entries":
             # Operations are bounded so that an entry always fits: the engine would send a split entry twice (1281).

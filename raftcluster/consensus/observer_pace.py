@@ -18,9 +18,12 @@ from typing import Final
 OBSERVER_SECONDS: Final = 0.2
 """Interval between appends to an observer without callers. It needs no heartbeats, since it never campaigns."""
 QUIET_SECONDS: Final = 0.005
-"""Time without a commit that a round waits for, so that the callers of a commit are answered first."""
+"""How long after the last commit a round is deferred, so that the callers of that commit are answered first."""
 OBSERVER_ENTRIES: Final = 16
-"""Number of new entries that triggers a round early. Even the largest then fit a link's queue and the retained log."""
+"""Number of new entries that triggers a round early.
+
+That many entries fit in a link's queue and in the retained log, even if they have the maximum size.
+"""
 
 
 class ObserverPace:

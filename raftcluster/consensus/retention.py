@@ -90,7 +90,7 @@ class Retention:
             self._members[peer].snapshot_index = index
 
     def outrun_members(self) -> list[str]:
-        """Return the linked members whose snapshot was wasted, because the log was compacted past it meanwhile."""
+        """Return the linked members whose snapshot was wasted, because more entries followed it than the log keeps."""
         return [peer for peer, member in self._members.items() if member.is_outrun and peer in self._linked]
 
     def cut(self, bounds: Bounds) -> None:

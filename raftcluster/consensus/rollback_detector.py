@@ -52,7 +52,7 @@ class RollbackDetectorPorts:
     """Callbacks from the detector into its node. None of them may block."""
 
     save: Callable[[dict[str, Any], Callable[[bool], None]], None]
-    """Persist the result of `Evidence.to_value`, then call back on the tick thread with True on success."""
+    """Store the result of `Evidence.to_value` durably, then call back on the tick thread with True on success."""
     stop: Callable[[str], None]
     """Stop this node, which has been excluded for the given reason, by raising an error."""
     on_excluded: Callable[[str, str], None] = lambda member, reason: None
@@ -136,7 +136,11 @@ class RollbackDetector:
         self._unsent.discard(peer)
 
     def bars(self, peer: str, kind: object) -> bool:
-        """Return True if a message must be ignored: `peer` is not admitted, or it sent a pre-vote during roll call."""
+        """Return True if a message of type `kind` from `peer` must be ignored.
+
+        That is the case if `peer` is not admitted, and for pre-votes and their grants while this node waits for the
+        voters to connect after startup.
+        """
         return peer not in self._replica.guard.linked or (kind in _PRE_VOTE_MESSAGES and self._is_awaiting_voters())
 
     def _is_awaiting_voters(self) -> bool:
@@ -201,7 +205,8 @@ class RollbackDetector:
             for member, receipt in theirs.receipts.items()
             if not is_covered(receipt, by=our_receipts.get(member, {}))
         }
-        # Only a node itself can tell that it is behind its own receipt. To others, it may be a reordered message.
+        # Only a node itself can tell that it is behind its own receipt. Any other node may just have learned of a newer
+        # receipt while the message was in flight.
         own_later_receipt = news.pop(self._me, None)
         if own_later_receipt and "own_receipt" not in self._disabled:
             self.exclude(self._me, ROLLED_BACK)
@@ -264,7 +269,7 @@ class RollbackDetector:
             self._ports.on_forked(peer)
 
     def _announce(self) -> None:
-        """React to a new exclusion or fork: save it immediately, withdraw the affected links, and notify all peers."""
+        """React to a new exclusion or fork: make a save due now, withdraw the affected links, and notify all peers."""
         self.is_dirty = True
         self._save_at = float("-inf")
         self._admit()

@@ -15,7 +15,7 @@ from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
 
 RESERVED_FILES: Final = 512
-"""File descriptors that Postfix's connections may not use, reserved for storage, peers, workers, DNS and the web."""
+"""File descriptors reserved for storage, members, workers, DNS lookups and the web server, rather than Postfix."""
 
 
 log = logging.getLogger("raftcluster.service")

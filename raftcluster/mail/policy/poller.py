@@ -49,10 +49,10 @@ class PolicyPoller:
         job: Job,
         count_unanswered: CountUnanswered,
     ) -> None:
-        """Poll `listeners` for up to `limit` connections. `warn` accepts the kind of a problem and its message.
+        """Accept clients on `listeners`, and serve at most `limit` connections at a time.
 
-        Failures that are not a client's fault count as failures of `job`. `count_unanswered` is called for each request
-        whose connection is closed without an answer.
+        `warn` is called with the kind of a problem and its message. Failures that are not a client's fault count as
+        failures of `job`. `count_unanswered` is called for each request whose connection is closed without an answer.
         """
         self._job = job
         self._count_unanswered = count_unanswered

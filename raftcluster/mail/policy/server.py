@@ -73,7 +73,7 @@ log = logging.getLogger("raftcluster.policy")
 DEADLINE_MAX: Final = 60.0
 """Upper limit of the `deadline` in seconds. Postfix itself gives up after 100 s."""
 RESERVE_SHARE: Final = 0.1
-"""Maximum fraction of the deadline that the server reserves for one brief read, by answering that much earlier."""
+"""The server answers one brief read's time before its deadline, but by at most this fraction of the deadline."""
 GREYLIST_SHARE: Final = 0.95
 """Fraction of the server's timeout that the greylist gets, so that its degraded verdict beats the server's fallback."""
 QUEUED_SECONDS: Final = 0.05

@@ -16,9 +16,9 @@ from raftcluster.mail.greylist.verdict import Verdict
 GRACE_SECONDS: Final = 1.0
 """Maximum extra wait for a check with a short deadline, because the node may report a timeout late."""
 PROMISED_SECONDS: Final = 2.0
-"""Time within which every check has its verdict, unless its deadline is longer."""
+"""Promised time for a verdict. A check with a longer deadline has its verdict within that deadline instead."""
 RESERVE_SECONDS: Final = 0.12
-"""Safety margin: a check gives up on the node this long before the promised time, and on the cluster twice as early."""
+"""Margin before the promised time at which a check gives up on the node. For the cluster, the margin is doubled."""
 POLL_INTERVAL: Final = 0.05
 """Interval in seconds at which the watch polls for overdue checks, while any are in progress."""
 LEAST_SECONDS: Final = 0.001

@@ -63,7 +63,7 @@ class Unscreened(NamedTuple):
 
 
 SortedOut = dict[int, Rejected | Verdict | ConditionalExemption | Unscreened]
-"""The mails that need no decision, keyed by their places in ascending order."""
+"""The mails that do not join the batch, keyed by their places in ascending order."""
 
 
 class Screen:
