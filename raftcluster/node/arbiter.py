@@ -1,8 +1,8 @@
-"""An arbiter is a voter on a host without mail, which gives two mail servers a third vote.
+"""Support for arbiters: voters on hosts without mail, which give two mail servers a third vote.
 
-It stores everything, because it may be the only survivor that has an acknowledged change. For the same reason it can be
-elected. It then passes the leadership on, so that checks do not wait for a small or distant machine. It keeps the
-leadership while the others have no link with each other.
+An arbiter stores everything, because it may be the only survivor that has an acknowledged change. For the same reason,
+it can be elected. It then transfers leadership to another voter, so that checks do not wait for a small or distant
+machine. It remains the leader as long as the other voters have no link to each other.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from raftcluster.internal.background import Background
 from raftcluster.transport.ports import Links
 
 ARBITER_LOOK_SECONDS: Final = 0.5
-"""An arbiter looks at this interval whether it has become the leader."""
+"""Interval at which an arbiter checks whether it has become the leader."""
 ARBITER_RETRY_SECONDS: Final = 10.0
-"""An arbiter waits this long between two transfers, because one that fails holds up checks for an election time-out."""
+"""Delay between leadership transfers, because a failed transfer holds up checks for an election timeout."""
 
 
 ARBITER: Final = "arbiter"
-"""This field of node.json and of the hello is true for an arbiter."""
+"""The field of node.json and of the hello that is true for an arbiter."""
 
 
 def arbiter_hello(facts: Mapping[str, Any]) -> dict[str, bool]:
-    """Return the part of the hello by which peers know an arbiter. `facts` is the content of node.json."""
+    """Return the part of the hello that identifies an arbiter to its peers. `facts` is the content of node.json."""
     return {ARBITER: True} if facts.get(ARBITER) else {}
 
 
@@ -40,7 +40,7 @@ def arbiters(links: Links, facts: Mapping[str, Any]) -> set[str]:
 
 
 class Arbiter(Background):
-    """Passes the leadership on whenever this node has it. Its thread runs only if the node is an arbiter."""
+    """Hands off leadership whenever this node has it. The thread runs only if the node is an arbiter."""
 
     def __init__(self, runtime: Runtime, links: Links, facts: Mapping[str, Any]) -> None:
         super().__init__(
@@ -57,9 +57,9 @@ class Arbiter(Background):
         return ARBITER_RETRY_SECONDS if self._runtime.call(self._transfer) else ARBITER_LOOK_SECONDS
 
     def _transfer(self, replica: Replica) -> bool:
-        """Begin to move the leadership to a voter that would keep it. This runs on the tick thread.
+        """Start a leadership transfer to a voter that would remain the leader. Runs on the tick thread.
 
-        Return False if there is no such voter, or if another node leads.
+        Return False if there is no such voter, or if another node is the leader.
         """
         if replica.leadership.is_bridging:
             return False

@@ -1,9 +1,9 @@
-"""The auditor records events about the cluster as this node sees it, on a thread of its own.
+"""The auditor: a thread that records events about the cluster as this node sees it.
 
-Log entries, changes of leadership and `post` wake it. It compares the members and certificates with the state that it
-saw last, has `ChangeFeed` record the new changes of each state machine, and watches who leads.
+It is woken by log entries, leadership changes and `post`. It compares the members and certificates with the state that
+it last saw, has `ChangeFeed` record the new changes of each state machine, and tracks the leader.
 
-A state is saved after its events are recorded. So after a crash in between, an event is repeated rather than lost.
+The state is saved only after its events are recorded, so a crash in between duplicates an event rather than losing it.
 """
 
 from __future__ import annotations
@@ -38,29 +38,29 @@ from raftcluster.transport.ports import Address
 log = logging.getLogger("raftcluster.events")
 
 FILE: Final = "audit.json"
-"""This file in the data directory holds the state of the cluster that the auditor saw last."""
+"""The file in the data directory that holds the cluster state that the auditor last saw."""
 INTERVAL_SECONDS: Final = 0.5
-"""The auditor looks for changes at this interval if nothing wakes it."""
+"""Interval at which the auditor polls for changes if nothing wakes it."""
 GATHER_SECONDS: Final = 0.1
-"""The auditor waits this long after a change of the cluster's tables, so that it compares a group of entries once.
+"""Delay after a change to the cluster's tables, so that a burst of entries needs only one comparison.
 
-Such entries come in groups: a new generation of certificates has a dozen.
+Such entries come in bursts: a new generation of certificates takes a dozen.
 """
 POLL_SECONDS: Final = 5.0
-"""All audit trails are read at this interval. A trail that `is_polled` is read at no other time."""
+"""Interval at which all audit trails are read. A trail with `is_polled` is read at no other time."""
 LEADERLESS_SECONDS: Final = 2.0
-"""An event is recorded after this time without a leader; an election takes less."""
+"""Time without a leader after which an event is recorded. An election takes less."""
 START_ATTEMPTS: Final = 5
-"""A new node tries this often to read the state from which its events begin. A read times out on a busy host."""
+"""Number of attempts of a new node to read the baseline for its events. A read can time out on a busy host."""
 REFUSED_HOSTS: Final = 256
-"""This many refused hosts are remembered at most, to avoid repeated events about them."""
+"""Maximum number of refused hosts that are remembered in order to suppress duplicate events."""
 
 Leadership = Callable[[], tuple[str | None, int]]
 """Returns the leader's id or None, and the term. Raises `RaftclusterError` when the node has stopped."""
 
 
 class Auditor(Background):
-    """Records the events of one node. `close` records those that are still queued. Any thread may call it."""
+    """Records the events of one node. Thread-safe. `close` records any events that are still queued."""
 
     def __init__(
         self,
@@ -71,7 +71,11 @@ class Auditor(Background):
         label: Callable[[str], str],
         trails: Sequence[AuditTrail],
     ) -> None:
-        """`label` names a member that is not in the tables yet: a joining node hears of the leader first."""
+        """Load the cluster state that was last seen.
+
+        `label` returns the name of a member that is not in the tables yet, because a joining node hears of the leader
+        before it has the tables.
+        """
         super().__init__(f"audit-{host.name}", first_pause=INTERVAL_SECONDS)
         self._label = label
         self._host = host
@@ -79,45 +83,46 @@ class Auditor(Background):
         self._recorder = recorder
         self._leadership = leadership
         self._posted: SimpleQueue[tuple[str, dict[str, Any]]] = SimpleQueue()
+        # Time of the last event for each (code, address) of a refused join, oldest first.
         self._refused: dict[tuple[str, str], float] = {}
-        """Maps the code and the address of a refused join to the time of its last event, oldest first."""
+        # Guards `_refused`, because each joining host is served by its own thread.
         self._refusing = threading.Lock()
-        """This lock guards `_refused`, because each joining host has a thread of its own."""
+        # The last recorded leader and term, or None after the loss of the leader was recorded.
         self._leader: tuple[str | None, int] | None = None
-        """These are the leader and the term that were recorded last. It is None after a recorded loss."""
         self._leaderless_since = float("inf")
         self._has_failed = False
         self._job = Job(Supervision.current().jobs, "changes are not recorded as events")
+        # The cluster state that was last seen, or None in a new node.
         self._last = self._read()
-        """This is the state of the cluster that was seen last, or None in a new node."""
+        # Set while the cluster's tables may differ from `_last`.
         self._changed = threading.Event()
-        """This is set while the cluster's tables may differ from `_last`."""
         self._changed.set()
         self._feed = ChangeFeed(host, directory, recorder, trails, self._job)
         self._final_event: str | None = None
         self._machines = {trail.machine for trail in trails}
+        # For each state machine, a flag that is set while it may have new changes.
         self._new = {trail.machine: threading.Event() for trail in trails if not trail.is_polled}
-        """Maps each state machine to a flag that is set while the machine may have new changes."""
         self._next_full_report = 0.0
         for machine in self._new:
             host.on_apply(machine, partial(self._on_command, machine))
         host.on_apply("cluster", self._on_cluster_command)
 
     def start(self) -> None:
-        """Start the thread. Call this when the tick thread runs, and before anything can make a change."""
+        """Start the thread. Call this once the tick thread is running, and before anything can make a change."""
         for attempt in range(1, START_ATTEMPTS + 1):
             try:
                 self._note_beginning()
                 break
             except (RaftclusterError, OSError) as error:
-                if attempt == START_ATTEMPTS:  # The node then begins at its first step, as a joining one does.
+                if attempt == START_ATTEMPTS:  # The first step then sets the baseline, as on a joining node.
                     log.warning("this node's events may lack the first changes: %s; see `raftcluster audit`", error)
         super().start()
 
     def _note_beginning(self) -> None:
-        """Store the state from which a new node's events begin, so that its very first changes are among them.
+        """Store the baseline for a new node's events, so that they include its very first changes.
 
-        A joining node has no tables yet. It begins at its first step, and the members record its first changes.
+        A joining node has no tables yet. Its first step sets the baseline, and the existing members record its first
+        changes.
         """
         if self._last is None:
             self._compare()
@@ -128,12 +133,12 @@ class Auditor(Background):
             self._feed.begin()
 
     def post(self, name: str, **fields: Any) -> None:
-        """Queue an event for recording. This does not wait, so the tick thread may call it."""
+        """Queue an event for recording. Does not block, so it may be called on the tick thread."""
         self._posted.put((name, fields))
         self._wake.set()
 
     def post_start(self, product: str, address: Address) -> None:
-        """Record the node's start, and the artefact if a push has installed its program."""
+        """Record the node's start, and also the artifact if the program was installed by a push."""
         self.post("node-started", version=product, listen="{}:{}".format(*address))
         if pushed := artefact.running():
             self.post("node-artefact", artefact=pushed)
@@ -145,7 +150,7 @@ class Auditor(Background):
     def on_refused(self, code: str, address: str, reason: str) -> None:
         """Record that a host was not allowed to join.
 
-        Hosts without any credentials can cause this. So it is recorded only once within `REFUSAL_LOG_SECONDS` for each
+        Hosts without any credentials can trigger this event, so it is limited to one per `REFUSAL_LOG_SECONDS` for each
         address and code.
         """
         key = (code, address)
@@ -189,7 +194,7 @@ class Auditor(Background):
                 self._has_failed = True
                 self._recorder.note("node-failed", reason=str(error))
         finally:
-            if not is_complete:  # The next step looks at everything again.
+            if not is_complete:  # The next step rechecks everything.
                 self._changed.set()
                 self._next_full_report = 0.0
         return INTERVAL_SECONDS
@@ -248,7 +253,7 @@ class Auditor(Background):
             return None
 
     def _check_leader(self) -> None:
-        """Record a new leader or term, and the lack of a leader once it has lasted."""
+        """Record a new leader or term, or the lack of a leader once that has persisted."""
         leader, term = self._leadership()
         now = time.monotonic()
         if leader is None:

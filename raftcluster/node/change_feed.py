@@ -1,8 +1,8 @@
 """Records the changes in the audit trails as events.
 
-For each trail, the number of the last recorded change is kept in the data directory, so that a node also records what
-happened while it was down. The number is written after the events: after a crash in between, an event is repeated
-rather than lost.
+The number of each trail's last recorded change is kept in the data directory, so that a node also records what happened
+while it was down. The number is written after the events, so a crash in between duplicates an event rather than losing
+it.
 """
 
 from __future__ import annotations
@@ -22,35 +22,38 @@ from raftcluster.storage.directory import DataDirectory
 log = logging.getLogger("raftcluster.events")
 
 FILE: Final = "audit-config.json"
-"""This file in the data directory has the number of the last recorded change of each trail."""
+"""The file in the data directory that holds the number of each trail's last recorded change."""
 
 
 class ChangeFeed:
-    """Knows which changes this node has not recorded yet. Only the auditor uses it, on one thread at a time."""
+    """Tracks which changes this node has yet to record. Used only by the auditor, on one thread at a time."""
 
     def __init__(
         self, host: Host, directory: DataDirectory, recorder: Recorder, trails: Sequence[AuditTrail], job: Job
     ) -> None:
-        """Each step along a trail counts as progress of `job`, because a node that was down may have many to take."""
+        """Load the stored position in each trail.
+
+        Every step along a trail counts as progress of `job`, because a node that was down may have a long backlog.
+        """
         self._job = job
         self._host = host
         self._directory = directory
         self._recorder = recorder
         self._trails = trails
+        # Number of the last recorded change by trail name, or None in a new node.
         self._recorded = self._read()
-        """Maps the name of each trail to the number of its last recorded change. It is None in a new node."""
 
     def begin(self) -> dict[str, int]:
-        """Fix where a new node begins, and return the last recorded number of each trail. Raises `Unavailable`."""
+        """Set a new node's starting point, and return each trail's last recorded number. Raises `Unavailable`."""
         if self._recorded is None:
             self._recorded = self._first_numbers()
             keep_progress(self._directory, FILE, self._recorded)
         return self._recorded
 
     def record(self, machines: Collection[str]) -> None:
-        """Record the new changes of these state machines.
+        """Record the new changes of the given state machines.
 
-        Raises `Unavailable` if the node does not answer now. The next call then continues.
+        Raises `Unavailable` if the node is not responding. The next call resumes where this one stopped.
         """
         recorded = self.begin()
         before = dict(recorded)
@@ -70,7 +73,7 @@ class ChangeFeed:
                 self._job.note_progress()
 
     def _first_numbers(self) -> dict[str, int]:
-        """Return where a new node begins. It does not record what happened before it joined."""
+        """Return a new node's starting point in each trail. A node does not record what happened before it joined."""
         numbers = {trail.name: trail.last_number(self._host) for trail in self._trails}
         if numbers["cluster"] == 1:  # The founder records the creation of the cluster.
             numbers["cluster"] = 0
@@ -80,7 +83,7 @@ class ChangeFeed:
         """Return the stored numbers, or None if the file is missing or damaged."""
         try:
             numbers = json.loads((self._directory.path / FILE).read_bytes())
-            # A trail that the file lacks has come with a later version or a new extension.
+            # A trail that is missing from the file was added by a later version or a new extension.
             return {trail.name: int(numbers.get(trail.name, 0)) for trail in self._trails}
         except FileNotFoundError:
             return None
@@ -92,7 +95,7 @@ class ChangeFeed:
 
 
 def keep_progress(directory: DataDirectory, name: str, progress: object) -> None:
-    """Store how far events are recorded. If that fails, they are repeated after a restart."""
+    """Save how far events have been recorded. If saving fails, events are duplicated after a restart."""
     try:
         directory.write(name, json.dumps(progress).encode())
     except RaftclusterError as error:

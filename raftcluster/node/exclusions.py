@@ -1,6 +1,6 @@
-"""Joins the rollback detector and the table comparer to a node.
+"""Integrates the rollback detector and the table comparer into a node.
 
-It keeps their file of evidence, and turns their findings into errors, alarms and events.
+This module maintains their evidence file, and turns their findings into errors, alarms and events.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ REASONS: Final = {
     ROLLED_BACK: "was put back to an earlier state and lacks changes that it had acknowledged",
     DIVERGED: "has tables that differ from those of the majority",
 }
-"""Describes each reason for an exclusion. The reason is also the code of its alarm."""
+"""A description of each reason for an exclusion. The reason doubles as the alarm code."""
 
 
 class Exclusions(Background):
@@ -49,12 +49,12 @@ class Exclusions(Background):
     ) -> None:
         """Read the stored evidence, and build the rollback detector, the dispatcher and the table comparer.
 
-        `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block.
-        With `has_app`, the commands that repair this node need the option --app.
+        `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block. `has_app`
+        specifies that the commands that repair this node need the --app option.
 
         Raises:
-            Excluded: The evidence says that this node is excluded.
-            StorageFailed: The file of evidence is damaged.
+            Excluded: The evidence shows that this node is excluded.
+            StorageFailed: The evidence file is damaged.
         """
         super().__init__("receipts")
         self._directory = directory
@@ -76,15 +76,15 @@ class Exclusions(Background):
         self.table_comparer = TableComparer(replica, self.dispatcher, self._on_disagreement)
 
     def close(self) -> None:
-        """Save the evidence that is not saved yet. Call this after the tick thread has ended."""
+        """Save any unsaved evidence. Call this after the tick thread has exited."""
         super().close()
         if self.rollback_detector.is_dirty:
             self._write(self.rollback_detector.evidence.to_value())
 
     def troubles(self) -> dict[str, str]:
-        """Return the texts of the alarms by their codes. Call this on the tick thread.
+        """Return the alarm texts by code. Call this on the tick thread.
 
-        The alarms are about present members, so an alarm ends when its member is removed.
+        The alarms cover only current members, so an alarm clears when its member is removed.
         """
         evidence = self.rollback_detector.evidence
         if not (evidence.excluded or evidence.forked or self.table_comparer.undecided):
@@ -108,7 +108,7 @@ class Exclusions(Background):
         return {code: "; ".join(sorted(each)) for code, each in texts.items()}
 
     def _names(self) -> dict[str, str]:
-        """Return the names of the present members by their ids."""
+        """Return the names of the current members by id."""
         members = ClusterTables(self._replica.applier.tables("cluster")).members().values()
         return {member.node_id: member.name for member in members if member.role != "removed"}
 
@@ -119,8 +119,8 @@ class Exclusions(Background):
     def _stop(self, reason: str, stored: Evidence | None = None) -> None:
         """Raise `Excluded`.
 
-        With the evidence that was `stored` before the start, the members are dialled for the error's remedy. The tick
-        thread must not do that.
+        If `stored`, the evidence saved before startup, is given, the members are contacted to work out the error's
+        remedy. That must not happen on the tick thread.
         """
         name = self._facts["name"]
         step = stored_step(
@@ -156,7 +156,7 @@ class Exclusions(Background):
         self._step()
 
     def _write(self, evidence: Mapping[str, Any]) -> bool:
-        """Store the evidence, and return True if that has succeeded."""
+        """Save the evidence, and return True on success."""
         try:
             self._file.write(evidence_parts(self._facts["cluster_id"], evidence))
         except StorageRefusal as error:
@@ -166,10 +166,11 @@ class Exclusions(Background):
 
 
 def evidence_parts(cluster_id: str, evidence: Mapping[str, Any]) -> list[bytes]:
-    """Return the file's JSON object in parts: the findings, one part for each member's receipt, and the end.
+    """Return the evidence file's JSON object in parts: the findings, one part per member's receipt, and the end.
 
-    A crash may leave some parts old and some new. That is valid evidence, because members keep their order, and each
-    receipt stands for itself. A single receipt must not be torn: it would look like one of a member's second life.
+    A crash may leave a mix of old and new parts. The result is still valid evidence, because members keep their order
+    and receipts are independent of each other. A single receipt must not be torn, or it would look like a receipt that
+    the member issued after a rollback.
     """
     findings = {"cluster_id": cluster_id, "excluded": evidence["excluded"], "forked": evidence["forked"]}
     parts = [json.dumps(findings).removesuffix("}") + ', "receipts": {']

@@ -1,4 +1,4 @@
-"""The extensions of one node, which are opened, asked and closed together."""
+"""The extensions of one node, which are opened, queried and closed together."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ from raftcluster.status import ClusterOverview, NodeStatus
 from raftcluster.transport import handshake
 
 _Check = Callable[[Any, Collection[str]], Any]
-"""Gets the answer of a program's hook and the keys that are taken. It returns the answer to use, or raises."""
+"""Validates an application hook's result, given the keys already in use. Returns the value to use, or raises."""
 
 _STATUS_KEYS: Final = frozenset(NodeStatus.__annotations__)
 _WORKER_FACTS: Final = ("id", "minor", "name", "version")
 _ALARM_CODES: Final = frozenset(code for code, kind in KINDS.items() if kind.is_reserved) | {"extension"}
-"""The members draw conclusions from these codes, so a program's extension must not raise them."""
+"""Alarm codes that members act on, and that an application's extension therefore must not raise."""
 
+# Extensions and gated machines in use by a node of this process. Keyed by `id`, because they may be unhashable.
 _in_use: Final[WeakValueDictionary[int, object]] = WeakValueDictionary()
-"""The extensions and gated machines that serve a node of this process. They may be unhashable, so `id` is the key."""
 _in_use_lock: Final = threading.Lock()
 
 
 class Extensions:
-    """The node's extensions, in the order in which they are opened. Any thread but the tick thread may use it.
+    """The node's extensions, in the order in which they are opened. Usable from any thread except the tick thread.
 
-    A hook that reports something may fail without harm to the node: its answer is left out, and the alarm `extension`
-    stands until the hook works again. `Hook` has the details.
+    A reporting hook may fail without harming the node: its result is omitted, and the `extension` alarm stays active
+    until the hook works again. See `Hook` for details.
     """
 
     def __init__(self, extensions: Sequence[Extension], node: ExtendedNode) -> None:
         """Reserve the extensions for `node` until `close`. Raises `Rejected` if another node is using one."""
         self._extensions = extensions
         self._is_running = False
+        # The hooks called so far, by extension name and hook name.
         self._hooks: dict[tuple[str, str], Hook] = {}
-        """The hooks that have been asked, by the names of the extension and the hook."""
         self.are_built_in = all(map(_is_built_in, extensions))
         self.folders = [folder for each in extensions for folder in each.folders]
         self.recorded_files = [kind for each in extensions for kind in each.recorded_files]
@@ -55,7 +55,7 @@ class Extensions:
         self.event_kinds = [kind for each in extensions for kind in each.event_kinds]
         self.cluster_alarms = frozenset(code for each in extensions for code in each.cluster_alarms)
         self.private_machines = frozenset(machine.name for each in extensions for machine in _gated_machines(each))
-        """Other processes reach these state machines only through the calls of their extensions."""
+        """State machines that other processes can reach only through the calls of the owning extension."""
         self._opened = _reserve(extensions)
 
     def __iter__(self) -> Iterator[Extension]:
@@ -67,10 +67,10 @@ class Extensions:
         hook = partial(self._hook, extension)
         return [WatchedTrail(trail, extension.event_kinds, node, hook) for trail in extension.audit_trails]
 
-    # ---- Their life
+    # ---- Lifecycle
 
     def open(self, context: NodeContext) -> None:
-        """Open each extension. Raises what it raises, and `Rejected` for a call that it cannot execute."""
+        """Open each extension, propagating its errors. Raises `Rejected` if one declares a call it cannot execute."""
         for extension in self._extensions:
             self._opened.callback(extension.close)
             self._opened.callback(context.closing.set)
@@ -80,20 +80,20 @@ class Extensions:
                     call.check_owner(extension)
 
     def start(self) -> None:
-        """Start each extension. Their reports are asked for from now on."""
+        """Start each extension, and enable the reporting hooks."""
         for extension in self._extensions:
             extension.start()
         self._is_running = True
 
     def close(self) -> None:
-        """Close the opened extensions in reverse order, whatever one of them raises. Calling it again does nothing."""
+        """Close the opened extensions in reverse order, even if one of them raises. Idempotent."""
         self._is_running = False
         for hook in self._hooks.copy().values():
             hook.close()
         self._opened.close()
 
     def streams(self) -> dict[str, StreamService]:
-        """Return the services for streams, by their kinds. Raises `Rejected` for a kind that is used twice."""
+        """Return the stream services by kind. Raises `Rejected` if a kind is used twice."""
         services: dict[str, StreamService] = {}
         for extension in self._extensions:
             for kind, service in extension.streams().items():
@@ -103,7 +103,7 @@ class Extensions:
                 services[kind] = service
         return services
 
-    # ---- Their reports
+    # ---- Reporting hooks
 
     def status(self) -> dict[str, Any]:
         """Return the keys that the extensions add to the status."""
@@ -123,7 +123,7 @@ class Extensions:
         return _joined(self._ask("warnings", lambda answer, _: hook_answers.texts(answer)))
 
     def troubles(self) -> dict[str, str]:
-        """Return the troubles of the extensions, by their codes."""
+        """Return the faults that the extensions report, by alarm code."""
         alarms = _merged(self._ask("alarms", hook_answers.alarms, _ALARM_CODES))
         hooks = self._hooks.copy().values() if self._is_running else ()
         if troubles := sorted(filter(None, (hook.trouble for hook in hooks))):
@@ -140,14 +140,17 @@ class Extensions:
         return _joined(self._ask("metrics", hook_answers.metrics))
 
     def worker_facts(self) -> dict[str, Value]:
-        """Raises `Unavailable` while the node is too busy, since a worker must not begin with a part of the facts."""
+        """Return the facts that the extensions provide to workers.
+
+        Raises `Unavailable` while the node is too busy, because a worker must not start with incomplete facts.
+        """
         return _merged(self._ask("worker_facts", hook_answers.keys, _WORKER_FACTS, may_be_stale=False))
 
     def overview_answer(self) -> dict[str, Any]:
         return _merged(self._ask("overview_answer", hook_answers.keys, ["status"]))
 
     def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:
-        """Let each extension add to `overview`. It works on a copy, so that one which fails leaves nothing behind."""
+        """Let each extension add to `overview`. Each works on a copy, so a failure leaves no partial changes."""
 
         def completed(extension: Extension, original: ClusterOverview) -> Any:
             copy = deepcopy(original)
@@ -157,7 +160,7 @@ class Extensions:
         for extension in self._with_hook("complete_overview"):
             try:
                 copy = self._hook(extension, "complete_overview").ask(partial(completed, extension, overview.copy()))
-            except Unavailable:  # The node is busy, and its own alarms say so.
+            except Unavailable:  # The node is busy, which its own alarms report.
                 continue
             if copy is not None:
                 overview.update(copy)
@@ -166,9 +169,10 @@ class Extensions:
         return _joined(self._ask("destroy_notes", lambda answer, _: hook_answers.texts(answer)))
 
     def _ask(self, name: str, check: _Check, taken: Collection[str] = (), *, may_be_stale: bool = True) -> list[Any]:
-        """Return the answers of the hooks of this name, unless they are empty. `taken` are the core's own keys.
+        """Call the hook `name` of each extension, and return the non-empty results. `taken` are the core's keys.
 
-        A hook that asks the node for its status gets the last answers, because it would otherwise call itself.
+        If a hook requests the node's status, the previous results are used, because the hook would otherwise call
+        itself.
         """
         answers = []
         for extension in self._with_hook(name):
@@ -176,7 +180,7 @@ class Extensions:
             try:
                 if not is_in_hook():
                     hook.ask(partial(_call, extension, name, check, taken))
-            except Unavailable:  # The node is busy, and its own alarms say so. The last answer stands.
+            except Unavailable:  # The node is busy, which its own alarms report. Keep the previous result.
                 if not may_be_stale:
                     raise
             if answer := hook.answer:
@@ -196,7 +200,7 @@ class Extensions:
 
 
 def _is_built_in(extension: Extension) -> bool:
-    """Return True for an extension of the library, whose hooks are known to answer at once and rightly."""
+    """Return True for the library's own extensions, whose hooks are trusted to return promptly and correctly."""
     return type(extension).__module__.startswith("raftcluster.")
 
 
@@ -206,7 +210,7 @@ def _gated_machines(extension: Extension) -> list[Any]:
 
 
 def _reserve(extensions: Sequence[Extension]) -> ExitStack:
-    """Mark the extensions and their gated machines as used, until the result is closed."""
+    """Mark the extensions and their gated machines as in use until the returned stack is closed."""
     with _in_use_lock:
         for extension in extensions:
             if id(extension) in _in_use:
@@ -232,7 +236,7 @@ def _call(extension: Extension, name: str, check: _Check, taken: Collection[str]
 
 
 def _names_in(answer: object) -> list[str]:
-    """Return the keys or the names of metrics that an answer takes away from later extensions."""
+    """Return the keys or metric names in a hook's result, which later extensions may not reuse."""
     if isinstance(answer, Mapping):
         return list(answer)
     return [each.name for each in answer if isinstance(each, Metric | Histogram)] if isinstance(answer, list) else []

@@ -1,4 +1,4 @@
-"""Tells a node's firewall which hosts to admit, according to the cluster's tables."""
+"""Derives from the cluster's tables which hosts a node's firewall should admit."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address, Links
 
 FORMER_DAYS: Final = 90
-"""Members of a destroyed cluster are admitted for this many days, so that they can fetch its tombstone.
+"""Days for which members of a destroyed cluster are still admitted, so that they can fetch its tombstone.
 
-No certificate is valid for longer.
+No certificate is valid for longer than this.
 """
 
 
@@ -40,9 +40,9 @@ def firewall_reconciler(
     address: Callable[[Member], Address],
     roster: Roster | None = None,
 ) -> FirewallReconciler | None:
-    """Create this node's nftables table, and return its reconciler. Return None for a node without a firewall.
+    """Create this node's nftables table and return its reconciler, or None for a node without a firewall.
 
-    `address` gives a member's current address, which may be newer than the one in its record.
+    `address` returns a member's current address, which may be newer than the one in its record.
     """
     if not facts.get("firewall"):
         return None
@@ -86,18 +86,18 @@ def firewall_reconciler(
 
 
 def invitation_resolver(facts: dict[str, Any]) -> Callable[[str], list[str]] | None:
-    """Return the function that looks up the addresses of an invited host, or None if no firewall needs them."""
+    """Return the function that resolves an invited host's addresses, or None if no firewall needs them."""
     return sockets.addresses if facts.get("firewall") else None
 
 
 def _invited_hosts(view: ClusterView, invitations: Iterable[Invitation]) -> dict[str, int]:
-    """Return the names and addresses of the invited hosts, each with the seconds for which it is still invited."""
+    """Map the names and addresses of invited hosts to the seconds left until their invitations expire."""
     member_names = {each.name for each in view.live().values()}
     invited: dict[str, int] = {}
     for invitation in invitations:
         if invitation.revoked or invitation.expires <= view.time:
             continue
-        # The host of a used token may have to join again, unless it was removed.
+        # A host that has used its token may need to join again, unless it was removed.
         if invitation.used_by is not None and invitation.name not in member_names:
             continue
         seconds_left = (invitation.expires - view.time) // 1000
@@ -107,14 +107,14 @@ def _invited_hosts(view: ClusterView, invitations: Iterable[Invitation]) -> dict
 
 
 def _joined_from(members: Iterable[Member], invitations: Iterable[Invitation]) -> dict[str, Iterable[str]]:
-    """Return the addresses of the last invitation that each member has used, by the member's id."""
+    """Return the addresses of the last invitation that each member used, by member id."""
     used = [each for each in invitations if each.used_by is not None and not each.revoked]
     by_name = {each.name: each.addresses for each in sorted(used, key=lambda each: each.expires)}
     return {each.node_id: by_name[each.name] for each in members if each.name in by_name}
 
 
 def _former_hosts(directory: DataDirectory) -> frozenset[str]:
-    """Return the hosts of the members of those destroyed clusters whose tombstones are kept here."""
+    """Return the member hosts of the destroyed clusters whose tombstones this node keeps."""
     hosts = set()
     for archive in archives(directory.path):
         for statement in archive.statements(FORMER_DAYS * 86_400):

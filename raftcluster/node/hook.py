@@ -1,4 +1,4 @@
-"""One reporting hook of one extension, called so that its faults do not harm the node."""
+"""Calls an extension's reporting hook in such a way that its faults cannot harm the node."""
 
 from __future__ import annotations
 
@@ -19,42 +19,42 @@ from raftcluster.node.hook_answers import WrongAnswerError
 log = logging.getLogger("raftcluster.node")
 
 HOOK_SECONDS: Final = 1.0
-"""The node waits this long for a hook. One caller is the alarm monitor, whose reports are the node's sign of life."""
+"""Timeout for a hook. One of the callers is the alarm monitor, whose reports are the node's sign of life."""
 
 _this_thread: Final = threading.local()
 
 
 def is_in_hook() -> bool:
-    """Return True if the caller is a hook of a program's extension."""
+    """Return True if the current thread is running a hook of an application's extension."""
     return getattr(_this_thread, "runs_hook", False)
 
 
 class Hook:
-    """Keeps the last answer of a hook, and what is wrong with it. Any thread but the tick thread may use it.
+    """One hook, with its last result and its current fault. Usable from any thread except the tick thread.
 
-    The hook of a program's extension runs on a thread of its own, because it may wait for anything. Once it has been
-    late, no caller waits for it until it has answered in time again. The library's own hooks run on the caller's
-    thread.
+    A hook of an application's extension runs on its own thread, because it might block on anything. After it has timed
+    out, callers stop waiting for it until it returns in time again. The library's own hooks run on the caller's thread.
     """
 
     def __init__(self, extension: str, name: str, *, is_built_in: bool) -> None:
         self.answer: Any = None
-        """The last answer. It is None before the first one, and after an error other than `Unavailable`."""
+        """The last result. None before the first call returns, and after any error other than `Unavailable`."""
         self.trouble = ""
-        """What is wrong with the hook, as a part of an alarm's text; empty while it works."""
+        """A description of the hook's fault, for use in an alarm text. Empty while the hook works."""
         self._extension = extension
         self._name = name
         self._is_built_in = is_built_in
         self._is_late = False
         self._is_closed = False
         self._last_call: Callable[[], Any] = lambda: None
+        # The last call that was left running with no caller waiting for it.
         self._unawaited: Future[Any] | None = None
-        """This is the last call that was left to run without a caller that waits for it."""
 
     def ask(self, call: Callable[[], Any]) -> Any:
-        """Return the result of `call`, which calls the hook; None if that has failed or is late.
+        """Run `call`, which invokes the hook, and return its result, or None if it fails or times out.
 
-        Raises `Unavailable` if a hook of the library does. The node is then busy, and its own alarms say so.
+        Propagates `Unavailable` from the library's own hooks. In that case the node is busy, which its own alarms
+        report.
         """
         self._last_call = call
         if self._is_built_in:
@@ -72,7 +72,7 @@ class Hook:
         return None
 
     def retry(self) -> None:
-        """Repeat the last call of a hook that has a trouble, without waiting. So the trouble ends with its cause."""
+        """If the hook has a fault, retry its last call in the background, so that the fault clears once fixed."""
 
         def repeat() -> None:
             with suppress(Unavailable):
@@ -82,11 +82,11 @@ class Hook:
             self._unawaited = self._begin(repeat)
 
     def close(self) -> None:
-        """Log no more troubles, since a call that still runs may fail only because the node closes."""
+        """Stop logging faults, since a call in progress may fail merely because the node is closing."""
         self._is_closed = True
 
     def _begin(self, work: Callable[[], Any]) -> Future[Any] | None:
-        """Start `work` on a thread. Return None if the system gives no thread; the hook then counts as late."""
+        """Start `work` on a new thread. Return None if no thread can be started; the hook then counts as late."""
 
         def run() -> Any:
             _this_thread.runs_hook = True
@@ -102,7 +102,7 @@ class Hook:
         try:
             with allowing_sigpipe(), reading_own_state():
                 answer = call()
-        except Unavailable as error:  # The last answer stands.
+        except Unavailable as error:  # Keep the previous result.
             if self._is_built_in:
                 raise
             self._note(f"raises {type(error).__name__} in {self._name}, which may read only locally", error)
@@ -113,7 +113,7 @@ class Hook:
             return None
         except BaseException as error:
             if self._is_built_in and not isinstance(error, Exception):
-                raise  # This is the caller's own thread, which Ctrl-C may have interrupted.
+                raise  # This is the caller's own thread, so it may be a KeyboardInterrupt.
             self.answer = None
             self._note(f"raises {type(error).__name__} in {self._name}", error)
             return None

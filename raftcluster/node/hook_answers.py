@@ -1,9 +1,9 @@
-"""Checks of what the hooks of a program's extension return.
+"""Validation of the values that the hooks of an application's extension return.
 
-The answers go to other members and processes. Unchecked, a wrong one would fail there, together with all that is right.
-Each function returns a copy that is fit to be sent, or raises `WrongAnswerError`.
+These values are sent to other members and processes. An invalid one would fail there, and take all the valid data in
+the same message with it. Each function returns a copy that is safe to send, or raises `WrongAnswerError`.
 
-This module is pure: it uses no clock and does no input or output.
+This module is pure: it reads no clock and does no I/O.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ _LABELS_OF_THE_NODE: Final = frozenset(["cluster", "node"])
 
 
 class WrongAnswerError(Exception):
-    """A hook has returned something that the node cannot use. The text continues the words "it returns"."""
+    """A hook returned a value that the node cannot use. The message completes the phrase "it returns ..."."""
 
 
 def plain(answer: object) -> Any:
-    """Return the answer as another process would receive it."""
+    """Return a hook's result as another process would receive it."""
     try:
         return unpack(pack(answer))
-    except Exception as error:  # A program's object may raise anything.
+    except Exception as error:  # An application's object may raise anything.
         raise WrongAnswerError(f"what is no plain value ({error!s:.100})") from error
 
 
 def printable(answer: object) -> Any:
-    """Return a plain answer that can also be shown as JSON."""
+    """Return a hook's result as a plain value, checking that it can also be rendered as JSON."""
     copy = plain(answer)
     try:
         json.dumps(copy, allow_nan=False)
@@ -46,7 +46,7 @@ def printable(answer: object) -> Any:
 
 
 def keys(answer: object, taken: Collection[str]) -> dict[str, Any]:
-    """Return a mapping of plain values, whose keys are texts that are not taken."""
+    """Validate and return a mapping of plain values whose keys are strings that are not in `taken`."""
     if not isinstance(answer, Mapping):
         raise WrongAnswerError(f"a {type(answer).__name__} instead of a mapping")
     for key in answer:
@@ -58,21 +58,21 @@ def keys(answer: object, taken: Collection[str]) -> dict[str, Any]:
 
 
 def texts(answer: object) -> list[str]:
-    """Return a list of texts."""
+    """Validate and return a list of strings."""
     if isinstance(answer, str) or not isinstance(answer, Iterable):
         raise WrongAnswerError(f"a {type(answer).__name__} instead of a list of texts")
     return [text(each) for each in answer]
 
 
 def text(answer: object) -> str:
-    """Return a text."""
+    """Validate and return a string."""
     if not isinstance(answer, str):
         raise WrongAnswerError(f"a {type(answer).__name__} instead of a text")
     return str(plain(answer))
 
 
 def alarms(answer: object, taken: Collection[str]) -> dict[str, str]:
-    """Return texts by their codes. A member would close its link on a code that is too long or empty."""
+    """Validate and return alarm texts by code. An empty or overlong code would make a peer close its link."""
     found = keys(answer, taken)
     for code in found:
         if not _CODE.fullmatch(code):
@@ -81,14 +81,14 @@ def alarms(answer: object, taken: Collection[str]) -> dict[str, str]:
 
 
 def check_counts(answer: object) -> CheckCounts:
-    """Return two whole numbers."""
+    """Validate and return a `CheckCounts` of two integers."""
     if not isinstance(answer, CheckCounts) or not all(type(each) is int for each in answer):
         raise WrongAnswerError("something other than CheckCounts of whole numbers")
     return answer
 
 
 def metrics(answer: Iterable[object], taken: Collection[str]) -> list[Metric | Histogram]:
-    """Return metrics that Prometheus accepts. It would refuse the whole page for one that is wrong."""
+    """Validate and return metrics. A single invalid metric would make Prometheus reject the whole page."""
     found: dict[str, Metric | Histogram] = {}
     for each in answer:
         if not isinstance(each, Metric | Histogram):
@@ -122,14 +122,14 @@ def _is_metric(metric: Metric) -> bool:
 
 
 def last_number(answer: object) -> int:
-    """Return the number of a change in an audit trail."""
+    """Validate and return the number of a change in an audit trail."""
     if type(answer) is not int:
         raise WrongAnswerError(f"a {type(answer).__name__} instead of a whole number")
     return answer
 
 
 def changes(answer: Iterable[object]) -> list[Audited]:
-    """Return the changes of an audit trail."""
+    """Validate and return the changes of an audit trail."""
     found = []
     for each in answer:
         if not isinstance(each, Audited):
@@ -142,7 +142,7 @@ def changes(answer: Iterable[object]) -> list[Audited]:
 
 
 def steps(answer: Iterable[object], after: int, kinds: Iterable[EventKind]) -> list[TrailStep]:
-    """Return steps that lead on from the change `after`, with events of these kinds."""
+    """Validate and return trail steps, which must ascend from change `after` and have only events of `kinds`."""
     fields = {kind.name: set(kind.fields) for kind in kinds}
     found = []
     for each in answer:

@@ -1,4 +1,4 @@
-"""Tells who leads, as this node sees it, and passes the leadership on."""
+"""Reports the leader as this node sees it, and transfers leadership."""
 
 from __future__ import annotations
 
@@ -15,18 +15,22 @@ from raftcluster.membership.tables import ClusterView
 log = logging.getLogger("raftcluster.node")
 
 HAND_OVER_SECONDS: Final = 1.0
-"""A leader that closes waits this long for its successor, or as long as a transfer takes at its distance."""
+"""How long a closing leader waits for its successor. Extended if a transfer takes longer at its distance."""
 
 
 class LeaderView:
-    """Asks the replica about the leader. Any thread may use it; its methods raise the error of a stopped node."""
+    """Queries the replica about the leader. Thread-safe. If the node has stopped, the methods raise its error."""
 
     def __init__(self, runtime: Runtime, label: Callable[[str], str]) -> None:
-        """`label` names a member that is not in the tables yet: a node that joins hears of the leader first."""
+        """Subscribe to the role changes of `runtime`.
+
+        `label` returns the name of a member that is not in the tables yet, because a joining node hears of the leader
+        before it has the tables.
+        """
         self._runtime = runtime
         self._label = label
         self.changed = threading.Event()
-        """This is set at each change of the leader or of this node's role. Whoever waits for one clears it."""
+        """Set whenever the leader or this node's role changes. The waiter is responsible for clearing it."""
         runtime.on_role(self.changed.set)
 
     def leader_and_term(self) -> tuple[str | None, int]:
@@ -38,7 +42,7 @@ class LeaderView:
         return self._runtime.call(lambda replica: replica.engine.leader)
 
     def is_leader(self) -> bool:
-        """Return True if this node leads."""
+        """Return True if this node is the leader."""
         return self.leader() == self._runtime.id
 
     def leader_name(self) -> str | None:
@@ -52,9 +56,9 @@ class LeaderView:
         return self._label(leader) if member is None else member.name
 
     def transfer(self, former: str | None, target: str | None, seconds: float) -> str | None:
-        """Move the leadership from `former` to `target`, or to any other voter if `target` is None.
+        """Transfer leadership from `former` to `target`, or to any other voter if `target` is None.
 
-        Return the new leader's id, or None if the leadership has not moved within `seconds`.
+        Return the new leader's id, or None if leadership did not move within `seconds`.
         """
         end = time.monotonic() + seconds
         while time.monotonic() < end:
@@ -71,9 +75,10 @@ class LeaderView:
         return self._runtime.call(lambda replica: replica.leadership.transfer_seconds(target))
 
     def hand_over(self) -> None:
-        """If this node leads, have another one elected before it closes.
+        """If this node is the leader, have another node elected before this one closes.
 
-        That takes milliseconds. Without it, the others would notice the loss only after hundreds of milliseconds.
+        A handover takes milliseconds. Without it, the other members would need hundreds of milliseconds to notice that
+        the leader is gone.
         """
         try:
             if not self._runtime.call(lambda replica: replica.engine.is_leader and replica.leadership.transfer()):

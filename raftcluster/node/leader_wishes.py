@@ -1,4 +1,4 @@
-"""Reads from the cluster's tables where the operator wants the leadership, for `raftcluster.consensus.placement`."""
+"""Reads the operator's leader preferences from the cluster's tables, for `raftcluster.consensus.placement`."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ from raftcluster.membership import audit_trail
 from raftcluster.membership.preference import read_preference
 
 HOLD_SECONDS: Final = 15 * 60.0
-"""After an operator's transfer, the leadership is not moved for distance or preference for this long."""
+"""How long after a manual transfer leadership is not moved for reasons of distance or preference."""
 
 
 def read_wishes(tables: ReadTables, time: int) -> Wishes:
-    """Return the wishes that the tables of the state machine `cluster` show at the cluster time `time`."""
+    """Return the leader preferences in the tables of the `cluster` state machine, as of cluster time `time`."""
     preference = read_preference(tables)
     return Wishes(preference.node_ids, preference.named_at, _is_held(tables, time))
 
 
 def _is_held(tables: ReadTables, time: int) -> bool:
-    """Return True if an operator has lately moved the leadership, and has not named preferred members since.
+    """Return True if an operator recently transferred leadership, and has not set preferred members since.
 
-    The audit trail tells that. It has the transfers that were asked of a node of any release, and outlasts restarts.
+    This is read from the audit trail, which survives restarts and records transfers requested through a node of any
+    release.
     """
     for number in range(audit_trail.read_count(tables), 0, -1):
         changes = audit_trail.read_changes(tables, after=number - 1, limit=1)

@@ -1,4 +1,4 @@
-"""A node's part in the membership: it admits hosts, renews certificates, and follows the members' table."""
+"""A node's membership duties: admitting hosts, renewing certificates, and following the members' table."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
 _KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
-"""A node whose readmission is refused with one of these codes needs a token."""
+"""Codes of a refused readmission that mean that the node needs a token."""
 
 
 class NodeMembership:
-    """Builds the parts of `raftcluster.membership` for one node, and joins them to each other."""
+    """Builds the components of `raftcluster.membership` for one node, and wires them together."""
 
     def __init__(
         self,
@@ -62,14 +62,15 @@ class NodeMembership:
         on_refused: Callable[[str, str, str], None],
         on_destroyed: Callable[[], None],
     ) -> None:
-        """Build the parts; the caller starts those of `threads`.
+        """Build the components. The caller starts those that `threads` returns.
 
-        `facts` is the content of node.json, and `features` are those that the program supports. `sign` replaces the
-        child process that issues certificates. `destroy_notes` returns what the extensions add to the plan of a
-        destruction. `prepare_report` is passed on to the `Reconciler`, and `catching_up` to the `Admission`.
+        `facts` is the content of node.json, and `features` are the features that the application supports. `sign`
+        replaces the child process that issues certificates. `destroy_notes` returns the extensions' additions to the
+        plan for destroying the cluster. `prepare_report` is passed on to the `Reconciler`, and `catching_up` to the
+        `Admission`.
 
-        `on_refused` is told of each host that may not join. `on_destroyed` must close the node and remove its data,
-        from another thread.
+        `on_refused` is called for each host that is not allowed to join. `on_destroyed` must close the node and remove
+        its data, from another thread.
         """
         directory = storage.directory
         host = replication.runtime
@@ -82,7 +83,7 @@ class NodeMembership:
         self._config = config
         self._listed_observers = roster.observers if roster else frozenset[str]()
 
-        # Operators and programs call these APIs.
+        # The APIs for operators and applications.
         voters = EngineVoters(host)
         resolve = invitation_resolver(facts)
         self.members = Members(
@@ -98,7 +99,7 @@ class NodeMembership:
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, voters.quorum, destroy_notes)
 
-        # These parts answer the hosts that want to join.
+        # The components that answer hosts that want to join.
         self._inviter = Inviter(host, facts["cluster"], roster, lambda: self.members, mesh) if roster else None
         self._admission = Admission(
             host,
@@ -140,13 +141,13 @@ class NodeMembership:
         )
 
     def threads(self) -> list[Background]:
-        """Return the parts that have a thread, in the order in which they start. The mesh must listen by now."""
+        """Return the components that have a thread, in start order. The mesh must already be listening."""
         host = self._replication.runtime
         mesh = self._replication.mesh
         directory = self._storage.directory
 
-        # The announcer, the search and the inquiry act when members do not link. This node may have moved, or the
-        # cluster may have been destroyed or recovered while it was away.
+        # The announcer, the tombstone search and the inquiry act when members fail to connect: this node may have
+        # moved, or the cluster may have been destroyed or recovered while it was away.
         announcer = address_change.AddressAnnouncer(host, directory, self._facts, mesh.open_stream)
         tombstone_search = TombstoneSearch(
             self._facts["cluster_id"],
@@ -160,7 +161,7 @@ class NodeMembership:
         return [each for each in parts if each is not None]
 
     def status(self) -> OptionalStatus:
-        """Return the keys of the status about the firewall and the forming, if this node has them."""
+        """Return the status keys about the firewall and cluster formation, where they apply to this node."""
         status: OptionalStatus = {}
         if self._firewall is not None:
             status["firewall"] = self._firewall.state()
@@ -169,7 +170,7 @@ class NodeMembership:
         return status
 
     def troubles(self) -> Mapping[str, str]:
-        """Return the alarms of all parts, by their codes."""
+        """Return the faults that the membership components report, by alarm code."""
         troubles: dict[str, str] = {}
         for part in (self.reconciler, self._inquiry, self._inviter, self._firewall):
             if part is not None:
@@ -178,15 +179,15 @@ class NodeMembership:
 
     @property
     def own_address(self) -> Address:
-        """The address at which this node wants to be reached."""
+        """The address that this node advertises."""
         host, port = self._facts["advertise"]
         return host, port
 
     def standings(self, view: ClusterView) -> dict[str, MemberStanding]:
-        """Return what is known of the members without a link, and of this node if it is the cause. This never waits."""
+        """Return the known states of unlinked members, and this node's own if it is the cause. Never blocks."""
         me = self._facts["node_id"]
         standings = self._inquiry.standings()
-        # A member that has slept through a renewal catches up. One that took part in it was put back since.
+        # A member that slept through a renewal will catch up. One that took part in it must have been rolled back.
         awake = {peer for peer, member in view.live().items() if not member.asleep_since}
         for peer in self.reconciler.other_chains() & awake:
             if standings.get(peer) is MemberStanding.OUTSIDE:
@@ -207,11 +208,11 @@ class NodeMembership:
         return standings
 
     def firewall_obstacles(self) -> list[Obstacle]:
-        """Return the rules of other programs that keep the members out. A node without a firewall knows of none."""
+        """Return other programs' firewall rules that block the members. Empty for a node without a firewall."""
         return [] if self._firewall is None else self._firewall.obstacles
 
     def prevailing(self) -> dict[str, PrevailingHost]:
-        """Return the hosts to whose cluster this node gives way, by their names."""
+        """Return the hosts whose cluster takes precedence over this node's, by name."""
         return self._inquiry.prevailing
 
     def outsiders(self) -> list[Outsider]:
@@ -219,7 +220,7 @@ class NodeMembership:
         return [each._replace(is_observer=each.name in self._listed_observers) for each in self._inquiry.outsiders()]
 
     def absent(self) -> list[str]:
-        """Return the names of the voters on the roster that are no members, and do not ask to join."""
+        """Return the names of the roster's voters that are not members and are not asking to join."""
         return self._inviter.absent() if self._inviter else []
 
     def bury(self, tombstone: bytes, source: str = "a file") -> str:
@@ -229,7 +230,7 @@ class NodeMembership:
         return statement.event_id
 
     def serve_join(self, stream: Stream) -> None:
-        """Answer a host without a certificate, or a member that has moved or that plans the cluster's destruction."""
+        """Serve a host without a certificate, or a member that has moved or is planning to destroy the cluster."""
         if not stream.peer:
             self._admission.join(stream)
             return
@@ -246,7 +247,7 @@ class NodeMembership:
             self._firewall.wake()
 
     def _on_renaming(self, old: str, new: str, author: str) -> None:
-        """Copy a member's overrides to its new name. It uses those of its old name until it is restarted."""
+        """Copy a member's config overrides to its new name. The member uses the old ones until it restarts."""
         prefix = override(old, "")
         reason = f"{old} is renamed to {new}"
         for key in self._config.keys(prefix, consistency="linearizable"):
@@ -254,7 +255,7 @@ class NodeMembership:
             self._config.set(new_key, self._config.get(key), reason=reason, author=author)
 
     def _on_removed(self) -> None:
-        """Stop this node for good, as after a failure, since it is no member any more. The reconciler calls this."""
+        """Stop this node permanently, as after a failure, because it was removed. Called by the reconciler."""
         directory = self._storage.directory
         mark_removed(directory)
         self._storage.recorder.note("node-removed")

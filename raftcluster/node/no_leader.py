@@ -1,4 +1,4 @@
-"""The error of a node that has waited for a leader in vain, with the reason as far as the node knows it."""
+"""Builds the error for a node that timed out waiting for a leader, with the reason if the node knows it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MIGRATE: Final = (
 
 
 def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unavailable:
-    """Return the error for the node `name`. If members run but refuse its links, it names them and their reason.
+    """Return the error for the node `name`. It lists any running members that refuse links, with their reasons.
 
     `partner` is the name of the only voter, if this node has given up its vote.
     """
@@ -40,7 +40,7 @@ def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unava
 
 
 def _reason(refused: Refused) -> str:
-    """A peer's text is quoted, because its "here" and "there" are seen from that peer."""
+    """Return the reason for a refusal. A peer's text is quoted, since its "here" and "there" are the peer's."""
     if refused.by_peer:
         return f'the answer is "{refused.message.removeprefix("the peer refuses: ")}"'
     return refused.message

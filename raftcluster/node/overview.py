@@ -1,4 +1,4 @@
-"""Shows the whole cluster from one node, which asks each member for its own status. That needs no quorum."""
+"""An overview of the whole cluster, built by asking each member for its own status. It needs no quorum."""
 
 from __future__ import annotations
 
@@ -20,35 +20,38 @@ from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
 
 OVERVIEW_SECONDS: Final = 1.0
-"""On a LAN, an overview waits this long for the members, because one that hangs must not hold up the status page."""
+"""Timeout for the members' answers on a LAN, so that a hung member does not hold up the status page."""
 
 
 _Answer = dict[str, Any]
-"""A member answers with the keys `status` and `receipt`, and with the keys that its extensions add."""
+"""A member's answer: the keys `status` and `receipt`, plus any keys that its extensions add."""
 
 
 class Overview:
-    """Asks the other members for their status, and answers them. Any thread but the tick thread may use it."""
+    """Sends and answers status requests between members. Usable from any thread except the tick thread."""
 
     def __init__(
         self, mesh: Mesh, status: Callable[[], NodeStatus], receipt: Callable[[], Receipt], extensions: Extensions
     ) -> None:
-        """`receipt` returns this node's own, by which a stopped member can tell that this node was rolled back."""
+        """Set up the overview. Peers receive an empty answer until `start` is called.
+
+        `receipt` returns this node's own receipt, from which a stopped member can tell that this node was rolled back.
+        """
         self._mesh = mesh
         self._receipt = receipt
         self._status = status
         self._extensions = extensions
         self._lock = threading.Lock()
+        # The last request to each member. A member is not asked again while its answer is pending.
         self._questions: dict[str, Future[_Answer | None]] = {}
-        """Holds the last question to each member. A member is not asked again while its answer is awaited."""
         self._is_started = False
 
     def start(self) -> None:
-        """Begin to answer, now that the node has all the parts that its status comes from."""
+        """Start answering requests. Call this once all components that contribute to the status exist."""
         self._is_started = True
 
     def read(self) -> ClusterOverview:
-        """Return the overview. This waits for the other members at most `OVERVIEW_SECONDS`, or longer for far ones."""
+        """Return the overview. Waits up to `OVERVIEW_SECONDS` for the other members, or longer for distant ones."""
         own = self._own()
         links = self._mesh.links()
         status = own["status"]
@@ -79,9 +82,10 @@ class Overview:
         return overview
 
     def catching_up(self, lately_linked: Collection[str]) -> list[str]:
-        """Return the ids of the members that are still getting the cluster's data. This waits as `read` does.
+        """Return the ids of the members that are still receiving the cluster's data. Blocks as `read` does.
 
-        Those that were `lately_linked` count although they have no link now, because a busy host may lose it briefly.
+        Members in `lately_linked` are considered even if they have no link now, because a busy host may lose its link
+        briefly.
         """
         if not self._is_started:
             return []
@@ -89,8 +93,8 @@ class Overview:
         return [row["id"] for row in running if _is_catching_up(row)]
 
     def serve(self, stream: Stream) -> None:
-        """Answer a member's question. This runs on the thread of the stream."""
-        stream.receive()  # Before it asks, the member accepts only frames as small as a hello.
+        """Answer a member's status request. Runs on the stream's thread."""
+        stream.receive()  # Until it has sent its request, the member accepts only hello-sized frames.
         stream.send(self._own() if self._is_started else None)
 
     def _own(self) -> _Answer:
@@ -98,7 +102,7 @@ class Overview:
         return {**self._extensions.overview_answer(), "status": status, "receipt": self._receipt()}
 
     def _collect(self, peers: list[str], seconds: float) -> dict[str, _Answer]:
-        """Ask these peers at the same time, and return the answers that arrive within `seconds`."""
+        """Query `peers` concurrently, and return the answers that arrive within `seconds`."""
         with self._lock:
             questions = {peer: each for peer, each in self._questions.items() if peer in peers and not each.done()}
             unasked = [peer for peer in peers if peer not in questions]
@@ -117,7 +121,7 @@ class Overview:
 
 def _is_catching_up(row: OverviewRow) -> bool:
     status = row["status"]
-    if status is None or "state_age" not in status:  # A copy of the tables fills its line, or it runs an older release.
+    if status is None or "state_age" not in status:  # A snapshot saturates its link, or it runs an older release.
         return row["role"] == "learner"
     age = status["state_age"]
     can_advance = status["leader"] is not None and status["storage"] == "ok"

@@ -1,4 +1,4 @@
-"""A node's own vote: the node waits for it at its start, and may give it up for a stop (see `planned_stop`)."""
+"""A node's own vote: waiting for it at startup, and giving it up for a planned stop (see `planned_stop`)."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop,
 log = logging.getLogger("raftcluster.cluster")
 
 LATE_SECONDS: Final = 1.0
-"""The tick thread ends a stop at its deadline. In case that thread hangs, the caller waits only this much longer."""
+"""Extra time that the caller waits beyond a stop's deadline, in case the tick thread that enforces it hangs."""
 LOOK_SECONDS: Final = 0.02
-"""A node that waits for its vote looks this often whether it has got it."""
+"""Polling interval while a node waits for its vote."""
 
 
 class OwnVote:
-    """Waits for this node's vote, and gives it up for a stop. Any thread but the tick thread may use it."""
+    """Waits for this node's vote, and gives it up for a stop. Usable from any thread except the tick thread."""
 
     def __init__(self, runtime: Runtime, replica: Replica, dispatcher: Dispatcher) -> None:
-        """Join the messages and the steps of `dispatcher`, whose tick thread has not started yet."""
+        """Hook into the messages and steps of `dispatcher`. The tick thread must not have started yet."""
         self._runtime = runtime
         self._stop = PlannedStop(replica, lambda peer: dispatcher.can_send(peer, MESSAGE))
         dispatcher.handlers[MESSAGE] = self._stop.on_message
@@ -36,14 +36,14 @@ class OwnVote:
         dispatcher.on_step.append(self._stop.step)
 
     def wait(self, end: float, is_stopped: Callable[[], bool]) -> None:
-        """Wait until this node votes, or knows that it is an observer.
+        """Wait until this node is a voter, or knows that it is an observer.
 
-        Until a new or returning member votes, the cluster tolerates fewer failures than its operator counts on. A node
-        that had its vote when it stopped does not wait, with or without a quorum. Neither does one that has failed.
+        Until a new or returning member votes, the cluster tolerates fewer failures than its operator expects. A node
+        that had its vote when it stopped does not wait, with or without a quorum. Neither does a node that has failed.
 
         Args:
-            end: At this monotonic time, the call logs a warning and returns.
-            is_stopped: Returns True when the call is to give up.
+            end: The monotonic time at which the call logs a warning and returns.
+            is_stopped: Returns True when the call should give up.
         """
         while not is_stopped() and self._runtime.failure is None:
             with suppress(RaftclusterError):  # The tick thread is busy, or has just stopped.
@@ -56,19 +56,19 @@ class OwnVote:
             time.sleep(LOOK_SECONDS)
 
     def _is_awaited(self, replica: Replica) -> bool:
-        """Return True if the vote is still to come. A node that has just joined does not have its own row yet."""
+        """Return True if this node is still waiting for its vote. A newly joined node has no member row yet."""
         member = ClusterTables(replica.applier.tables("cluster")).member(replica.me)
         return member is None or member.role == "learner" or self._stop.is_away()
 
     def awaited_partner(self) -> str:
-        """Return the name of the only voter if this node has given up its vote, or else "". This never raises."""
+        """Return the name of the only voter if this node has given up its vote, or "" otherwise. Never raises."""
         try:
             return self._runtime.call(_awaited_partner)
         except RaftclusterError:
             return ""
 
     def give_up(self) -> bool:
-        """Do what `Node.give_up_vote` describes."""
+        """Give up this node's vote, and return True if the leader confirmed it. See `Node.give_up_vote`."""
         done: Future[StopOutcome] = Future()
         end = time.monotonic() + GIVE_UP_SECONDS + LATE_SECONDS
         try:

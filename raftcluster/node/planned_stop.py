@@ -1,19 +1,21 @@
-"""Lets one of two voters give up its vote before a planned stop, and gives the vote back when it has returned.
+"""Lets one of two voters give up its vote before a planned stop, and restores the vote when the node returns.
 
-Two voters need each other for every change, but one voter needs nobody. So the one that stops leaves the voters first:
+Two voters need each other for every change, but a single voter can decide alone. The stopping node therefore leaves the
+set of voters first:
 
-1. It tells the voters that it is `stopping`. If it leads, it hands the leadership over.
-2. The leader takes it out of the voters, by an ordinary change of the voters.
-3. Once that is committed, the leader answers `confirmed`. Only then is the stop free of cost: the node's own log cannot
-   tell, because an entry that gives the vote back may be on its way.
-4. After its next start the node finds that it has no vote, and says that it is `back`. The leader makes it a voter
-   again as soon as it has caught up.
+1. It tells the voters that it is `stopping`. If it is the leader, it hands over leadership.
+2. The leader removes it from the voters, through an ordinary voter change.
+3. Once that change is committed, the leader replies `confirmed`. Only then can the node stop without affecting the
+   cluster. Its own log is not proof, because an entry that restores the vote may be in flight.
+4. After its next start, the node finds that it has no vote, and announces that it is `back`. The leader makes it a
+   voter again as soon as it has caught up.
 
-Only the engine's voters change. The member's row keeps the role `voter`, and the chain of manifests goes on naming it.
-A voter by its row that is none in the engine is *away*. So nothing else has to be stored, no feature is needed, and any
-crash leaves a state from which step 4 goes on. Safety rests on Raft's rule of one change at a time alone.
+Only the engine's set of voters changes. The member's row keeps the role `voter`, and the chain of manifests still names
+it. A member that is a voter according to its row, but not in the engine, is *away*. Nothing else needs to be stored, no
+feature is needed, and any crash leaves a state from which step 4 can proceed. Safety depends solely on Raft's rule of
+one membership change at a time.
 
-This module does no input or output. The simulation runs it as it is.
+This module does no I/O. The simulation runs it unmodified.
 """
 
 from __future__ import annotations
@@ -28,11 +30,11 @@ from raftcluster.membership.records import Member
 from raftcluster.membership.tables import ClusterTables
 
 MESSAGE: Final = "planned_stop"
-"""The type of the messages, whose field `step` is `stopping`, `confirmed` or `back`."""
+"""The message type of this protocol. Its `step` field is `stopping`, `confirmed` or `back`."""
 GIVE_UP_SECONDS: Final = 10.0
-"""After this long a node stops although it may still have its vote. The unit of systemd allows a stop 60 seconds."""
+"""Timeout after which a node stops even if it may still have its vote. The systemd unit allows 60 s for a stop."""
 LOOK_SECONDS: Final = 0.05
-"""A node repeats its wish, and compares the voters with the wishes, at most this often."""
+"""Minimum interval at which a node resends its request, and compares the voters with its peers' requests."""
 
 STOP_RULES: Final = {
     "hand_over": "A leader that stops hands the leadership over, since it cannot take its own vote.",
@@ -44,53 +46,57 @@ STOP_RULES: Final = {
     "await_return": "The only voter does not stop while a member that is back waits for its vote.",
     "deadline": "A stop ends after `GIVE_UP_SECONDS`, whatever has become of the vote.",
 }
-"""Maps the name of every rule to what it says. The simulation switches each one off to see a run fail."""
+"""A description of each rule, by name. The simulation disables each rule in turn to check that a run then fails."""
 
 
 class StopOutcome(NamedTuple):
-    """Tells what has become of a node's vote at its stop."""
+    """What happened to a node's vote when the node stopped."""
 
     is_given_up: bool
-    """This is true if the leader has confirmed that it decides without this node."""
+    """Whether the leader has confirmed that it can decide without this node."""
     text: str = ""
-    """This is a sentence for the log. It is empty in a cluster that does not have two voters."""
+    """A sentence for the log. Empty in a cluster that does not have exactly two voters."""
 
 
 class PlannedStop:
-    """Plays both parts, that of the node that stops or returns and that of the leader. Runs on the tick thread."""
+    """Both sides of the protocol: the stopping or returning node, and the leader. Runs on the tick thread."""
 
     def __init__(self, replica: Replica, can_send: Callable[[str], bool], disabled: Collection[str] = ()) -> None:
-        """`can_send` tells whether a peer knows `MESSAGE`. `disabled` names the `STOP_RULES` that a test turns off."""
+        """Set up the protocol for `replica`.
+
+        `can_send` returns whether a peer supports `MESSAGE`. Tests pass names from `STOP_RULES` in `disabled` to turn
+        those rules off.
+        """
         self._replica = replica
         self._can_send = can_send
         self._disabled = disabled
+        # The last request of each linked peer: `stopping` or `back`.
         self._wishes: dict[str, str] = {}
-        """Maps a linked peer to its last wish, which is `stopping` or `back`."""
+        # The latest time at which this node stops. None until `begin`.
         self._deadline: float | None = None
-        """This is the time at which this node stops at the latest. It is None until `begin`."""
         self._on_done: Callable[[StopOutcome], None] | None = None
         self._is_confirmed = False
         self._look_at = 0.0
 
     def begin(self, on_done: Callable[[StopOutcome], None]) -> None:
-        """Begin to give up this node's vote. A later `step` calls `on_done` once, when the node may stop."""
+        """Start giving up this node's vote. A later `step` calls `on_done` once, when the node may stop."""
         self._deadline = self._replica.ports.now() + GIVE_UP_SECONDS
         self._on_done = on_done
         self._look_at = 0.0
 
     def on_message(self, peer: str, message: Message) -> None:
-        """Note a peer's wish, or the leader's answer to this node's."""
+        """Record a peer's request, or the leader's confirmation of this node's request."""
         if message["step"] == "confirmed":
             self._is_confirmed = self._deadline is not None
         else:
             self._wishes[peer] = message["step"]
 
     def on_link_down(self, peer: str) -> None:
-        """Forget the peer's wish, because its next link may belong to a new process."""
+        """Forget the peer's request, because its next link may belong to a new process."""
         self._wishes.pop(peer, None)
 
     def step(self) -> None:
-        """Do what is due. The dispatcher calls this after each step of the replica."""
+        """Advance the protocol. The dispatcher calls this after each step of the replica."""
         replica = self._replica
         now = replica.ports.now()
         if now < self._look_at:
@@ -105,7 +111,7 @@ class PlannedStop:
             self._tell_voters("back")
 
     def is_away(self) -> bool:
-        """Return True if this node has given up its vote, and is to get it back."""
+        """Return True if this node has given up its vote and is due to get it back."""
         replica = self._replica
         return replica.me not in replica.journal.voters() and self._should_vote(replica.me)
 
@@ -116,7 +122,7 @@ class PlannedStop:
         return ClusterTables(self._replica.applier.tables("cluster"))
 
     def _should_vote(self, node_id: str) -> bool:
-        """Return True for a member that is a voter by its row, and is not being removed."""
+        """Return True if the member is a voter according to its row, and is not being removed."""
         tables = self._tables()
         member = tables.member(node_id)
         if member is None or member.role != "voter":
@@ -124,7 +130,7 @@ class PlannedStop:
         return tables.removing() != node_id or not self._is_on("not_leaving")
 
     def _tell_voters(self, step: str) -> None:
-        """Tell the linked voters, since any of them may lead next."""
+        """Send `step` to all linked voters, since any of them may become the next leader."""
         replica = self._replica
         for peer in sorted(replica.journal.voters() & replica.guard.linked):
             self._tell(peer, step)
@@ -133,13 +139,13 @@ class PlannedStop:
         if self._can_send(peer):
             self._replica.ports.send(peer, {"type": MESSAGE, "step": step})
 
-    # The following methods are the leader's part.
+    # The leader's side.
 
     def _lead(self) -> None:
-        """Take or return at most one vote, and confirm to stopping peers that they have none."""
+        """Remove or restore at most one vote, and confirm to stopping peers that they no longer vote."""
         replica = self._replica
         voters = replica.journal.voters()
-        # The tables must hold the reason for the last change of the voters, which may be the removal of a member.
+        # The tables must reflect the cause of the last voter change, which may be the removal of a member.
         if not replica.engine.has_committed_in_term() or replica.journal.has_change_after(replica.engine.applied):
             return
         for peer in sorted(replica.guard.linked):
@@ -160,11 +166,11 @@ class PlannedStop:
         return all(map(self._should_vote, voters)) and self._tables().destruction() is None
 
     def _is_waiting_for_vote(self, peer: str) -> bool:
-        """Return True if a linked peer without a vote is to get it back. One that was downgraded cannot ask for it."""
+        """Return True if a linked non-voter should get its vote back. A downgraded peer cannot ask for it."""
         has_asked = self._wishes.get(peer) == "back" or not self._can_send(peer) or not self._is_on("on_request")
         return has_asked and self._should_vote(peer)
 
-    # The following methods are the part of the node that stops.
+    # The stopping node's side.
 
     def _go_on_stopping(self, *, is_late: bool) -> None:
         replica = self._replica
@@ -176,12 +182,12 @@ class PlannedStop:
             self._on_done = None
             on_done(outcome)
         elif replica.engine.is_leader and not replica.leadership.is_transferring and self._is_on("hand_over"):
-            # If both stop at once, the leader keeps the leadership and takes the other one's vote.
+            # If both nodes stop concurrently, the leader stays the leader and removes the other's vote.
             if all(self._wishes.get(peer) != "stopping" for peer in replica.engine.others):
                 replica.leadership.transfer()
 
     def _outcome(self, *, is_late: bool) -> StopOutcome | None:
-        """Return how the stop ends, or None while there is something to wait for."""
+        """Return the outcome of the stop, or None while there is still something to wait for."""
         replica = self._replica
         tables = self._tables()
         voters = replica.journal.voters()
@@ -192,7 +198,7 @@ class PlannedStop:
         if len(voters | by_row.keys()) != 2 and self._is_on("only_two"):
             return StopOutcome(is_given_up=False)
 
-        # The node waits for the entry in its own log too, so that it knows at its next start what it waits for.
+        # Also wait for the entry to reach our own log, so that we know what to wait for after the next start.
         if replica.me not in voters and (self._is_confirmed or not self._is_on("confirmed")):
             text = f"this node has given up its vote: {partner.name} goes on alone, and gives it back at the next start"
             return StopOutcome(is_given_up=True, text=text)
@@ -211,7 +217,7 @@ class PlannedStop:
         return is_linked and self._wishes.get(partner.node_id) != "stopping" and self._is_on("await_return")
 
     def _obstacle(self, partner: Member, *, is_late: bool) -> str | None:
-        """Return the reason to wait no longer for the other voter, or None if there is none."""
+        """Return the reason to stop waiting for the other voter, or None if there is none."""
         if partner.node_id not in self._replica.guard.linked:
             return f"it has no link to {partner.name}"
         if not self._can_send(partner.node_id):

@@ -1,4 +1,4 @@
-"""A node's part in the consensus: its links to the other members, its replica, and the thread that drives both."""
+"""A node's side of consensus: its links to the other members, its replica, and the thread that drives both."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
 
 SPOOL: Final = "snapshot.part"
-"""This file in the data directory receives a snapshot."""
+"""The file in the data directory to which an incoming snapshot is written."""
 
 
 class Replication:
-    """Joins the storage, the links and the state machines to a replica. Nothing is sent or applied before `start`."""
+    """Wires the storage, the links and the state machines to a replica. Nothing is sent or applied before `start`."""
 
     def __init__(
         self,
@@ -54,13 +54,13 @@ class Replication:
         bounds: Bounds | None,
         on_health: Callable[[str, str], None],
     ) -> None:
-        """Build the parts; `undo` will close them.
+        """Build the components, and register their cleanup with `undo`.
 
-        `facts` is node.json. `introduction` has the program's own fields of the hello, such as its product.
-        `on_health` is told on the tick thread when the storage fails or recovers.
+        `facts` is the content of node.json. `introduction` holds the application's own fields of the hello, such as its
+        product. `on_health` is called on the tick thread when the storage fails or recovers.
 
-        Raises `DataVersion` if `machines` lacks one with which the directory was run: its acknowledged commands would
-        be lost.
+        Raises `DataVersion` if `machines` lacks a state machine that previously ran in this directory, because its
+        acknowledged commands would be lost.
         """
         directory = storage.directory
         self._storage = storage
@@ -69,7 +69,7 @@ class Replication:
         self._has_rejoined = bool(facts.get(REJOINED))
         self._record = machine_record.check(directory, machines, storage.log.load, storage.tables)
         self.machines_hello = machines.hello(checkpoint_features(storage.tables))
-        """These fields of the hello name the state machines. They change with a migration."""
+        """The fields of the hello that name the state machines. A migration changes them."""
 
         self.hello = {
             "name": facts["name"],
@@ -80,18 +80,18 @@ class Replication:
             **arbiter_hello(facts),
             **mail_field(has_mail(facts)),
         }
-        """This node sends these fields to each peer when a link begins."""
+        """The fields that this node sends to each peer when a link is established."""
         self.keystore = Keystore(directory, facts["cluster_id"], facts["node_id"])
         self.mesh = undo.enter_context(closing(self._make_mesh(facts, surroundings)))
 
         self.runtime = Runtime(self.mesh, facts["node_id"], facts["name"])
-        """This runs the tick thread, through which every other part reaches the replica."""
+        """Runs the tick thread, through which every other component reaches the replica."""
         self._fetcher = SnapshotFetcher(
             self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
         )
         self._sending: list[CopyProgress] = []
+        # The log's first index as of the last checkpoint. Unlike the journal, it may be read from any thread.
         self._first_index = 0
-        """The log began here at the last checkpoint. Unlike the journal, this may be read by any thread."""
         self.replica = Replica(
             facts["node_id"],
             [facts["founder"]],
@@ -110,17 +110,17 @@ class Replication:
             has_run=has_run(directory),
         )
         self.migrator = Migrator(machines, self.replica.applier, storage.tables)
+        # The revision of the cluster's tables whose members were last passed to the replica.
         self._members_revision = -1
-        """The replica knows the members of this revision of the cluster's tables."""
         self._await_snapshot_after_rejoin()
         self._follow_members()
         time_jump.supervise_clock(self.replica, machines.perishables)
         self._on_checkpoint()
 
     def start(self, dispatcher: Dispatcher) -> None:
-        """Start the tick thread. The caller has started the mesh, and stops the thread with `runtime.stop`."""
+        """Start the tick thread. The caller must have started the mesh, and stops the thread with `runtime.stop`."""
         machine_record.write(self._storage.directory, self._record)  # This must precede the first entry.
-        # Tables that have this node's own admission have all that the cluster had stored until then.
+        # Tables that contain this node's own admission contain everything that the cluster had stored before it.
         has_data = self.replica.me in ClusterTables(self.replica.applier.tables("cluster")).members()
         self.runtime.start(self.replica, dispatcher, has_data=has_data)
 
@@ -142,12 +142,12 @@ class Replication:
             self._sending.remove(progress)
 
     def copies(self) -> list[CopyRow]:
-        """Describe the copies of the tables that this node sends or receives. Any thread may call this."""
+        """Describe the snapshot transfers that this node is sending or receiving. Thread-safe."""
         copies = filter(None, [self._fetcher.progress, *self._sending])
         return [row for each in copies if (row := each.row()) is not None]
 
     def troubles(self) -> dict[str, str]:
-        """Return the alarm about members that cannot catch up, by its code. Runs on the tick thread."""
+        """Return the `copy-outrun` alarm if any members cannot catch up. Runs on the tick thread."""
         names = ", ".join(sorted(map(self.mesh.label, self.replica.retention.outrun_members())))
         if not names:
             return {}
@@ -185,16 +185,16 @@ class Replication:
         )
 
     def _await_snapshot_after_rejoin(self) -> None:
-        """Keep a member that has rejoined from taking entries until a snapshot has brought its own admission.
+        """Keep a rejoined member from accepting entries until it has a snapshot that includes its own admission.
 
-        An earlier entry may hold the command that has made the former member differ, and could do so again.
+        An earlier entry may hold the command that made the former member diverge, and could do so again.
         """
         if self._has_rejoined:
             members = ClusterTables(self.replica.applier.tables("cluster")).members()
             self.replica.guard.is_awaiting_snapshot = self.replica.me not in members
 
     def _follow_members(self) -> None:
-        """Tell the replica the members, and which of them are observers, if the cluster's tables have changed."""
+        """Update the replica's members and observers if the cluster's tables have changed."""
         tables = ClusterTables(self.replica.applier.tables("cluster"))
         revision = tables.read_number("revision")
         if revision != self._members_revision:
@@ -204,7 +204,7 @@ class Replication:
             self.runtime.observers = frozenset(each.node_id for each in members if each.role == "observer")
             self.replica.engine.set_observers(self.runtime.observers)
 
-    # ---- The replica calls these on the tick thread.
+    # ---- Callbacks from the replica, on the tick thread
 
     def _on_applied(self, entry: Entry, machines: Collection[str]) -> None:
         """Carry out migrations before the next entry, then call the listeners. An error stops the node."""
@@ -217,8 +217,9 @@ class Replication:
             self._on_entry(index)
             if "cluster" in machines:
                 self.migrator.on_entry()
-                # Members, keys and features are read from the tables on disk: at a start, before the log is applied
-                # again, and by a member that awaits a snapshot with its admission. A migration ends there, too.
+                # Members, keys and features are read from the tables on disk, both at startup, before the log is
+                # replayed, and by a member that awaits a snapshot with its admission. A migration also ends with a
+                # checkpoint.
                 self.replica.request_checkpoint(index)
         if "cluster" in machines:
             self._follow_members()
@@ -237,7 +238,7 @@ class Replication:
             self.mesh.describe(self.machines_hello)
 
     def _fetch_snapshot(self, peer: str) -> None:
-        """Begin to fetch the peer's tables, on a thread of its own."""
+        """Start fetching a snapshot of the peer's tables on a separate thread."""
         self._fetcher.begin(peer, self.mesh.label(peer), self._on_fetch_done)
 
     def _on_fetch_done(self, is_installed: bool) -> None:

@@ -35,7 +35,7 @@ def read_facts(directory: DataDirectory) -> dict[str, Any]:
 
 
 def store_arguments(directory: DataDirectory, facts: dict[str, Any], product: str, arbiter: bool | None) -> None:
-    """Store those arguments of `Node.open` that the node remembers."""
+    """Save the arguments of `Node.open` that persist across restarts."""
     if not has_run(directory):
         facts |= creation.name_product(directory, facts, product)
     if arbiter is not None and arbiter != facts.get(ARBITER, False):
@@ -44,7 +44,7 @@ def store_arguments(directory: DataDirectory, facts: dict[str, Any], product: st
 
 
 def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
-    """Keep other users and forks away from the node's files, and from those in the `folders` of its extensions."""
+    """Protect the node's files, and those in its extensions' `folders`, from other users and forked processes."""
     directory.add_folders(folders)
     if exposed := modes.restrict(directory.path, folders):
         has_key = any(each.suffix == ".key" for each in exposed)
@@ -53,7 +53,7 @@ def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
 
 
 def engine_alarms(allow_other: bool) -> dict[str, str]:
-    """Return an alarm if the version of the engine is untested, and otherwise none.
+    """Return an alarm if the engine's version is untested, or an empty dict otherwise.
 
     Raises `Refusal` for an untested version, unless `allow_other` is set.
     """
@@ -62,9 +62,9 @@ def engine_alarms(allow_other: bool) -> dict[str, str]:
 
 
 def interpreter_alarms() -> dict[str, str]:
-    """Return an alarm if the child process that issues certificates cannot run, and otherwise none.
+    """Return an alarm if the child process that issues certificates cannot run, or an empty dict otherwise.
 
-    This is no reason to refuse the start: the node works until its certificates must be renewed, weeks from now.
+    That is no reason to refuse to start: the node works until its certificates need renewal, weeks later.
     """
     try:
         mint.check_interpreter()
@@ -74,12 +74,12 @@ def interpreter_alarms() -> dict[str, str]:
 
 
 def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Sequence[str]:
-    """Return the features that the program names. If `features` is None, return those that a restore has assumed."""
+    """Return the application's `features`, or the features that a restore assumed if `features` is None."""
     return facts.get(ASSUMED, ()) if features is None else features
 
 
 def settle_features(directory: DataDirectory, facts: dict[str, Any], features: Sequence[str] | None) -> dict[str, str]:
-    """Forget the features that a restore has assumed, once the program names its own. Until then, return an alarm."""
+    """Drop the features that a restore assumed once the application declares its own. Until then, return an alarm."""
     assumed = ", ".join(facts.get(ASSUMED, ()))
     if features is None and assumed:
         text = (
@@ -93,7 +93,7 @@ def settle_features(directory: DataDirectory, facts: dict[str, Any], features: S
 
 
 def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: ClusterFacts | None, product: str) -> None:
-    """Store the product of this program if the cluster was renamed to it."""
+    """Save the application's product name in node.json if the cluster's product was renamed to it."""
     if cluster is None:
         return
     name = product_name(product)
@@ -103,7 +103,7 @@ def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: Clu
 
 
 def mark_started(directory: DataDirectory, entries: LogStore) -> None:
-    """Record the first start. The log has its first entry before this node can be asked for a vote."""
+    """Record the node's first start. The log gets its first entry before this node can be asked for a vote."""
     if not has_run(directory):
         entries.block()
         directory.write(STARTED, b"")

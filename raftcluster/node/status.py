@@ -14,7 +14,7 @@ from raftcluster.transport.ports import LinkInfo
 
 
 def node_status(replica: Replica, facts: Mapping[str, Any], failure: RaftclusterError | None) -> ReplicaStatus:
-    """Return the state of the node itself. This runs on the tick thread, and never waits."""
+    """Return the state of the node itself. Runs on the tick thread, and never blocks."""
     engine = replica.engine
     journal = replica.journal
     me = replica.me
@@ -46,7 +46,7 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
 def match_indexes(replica: Replica) -> dict[str, int]:
     """Return the index of the last entry that each voter and each linked peer has stored.
 
-    Only the leader knows these indexes, so the result is empty at any other node. This runs on the tick thread.
+    Only the leader knows these indexes, so the result is empty on any other node. Runs on the tick thread.
     """
     engine = replica.engine
     if not engine.is_leader:

@@ -19,7 +19,7 @@ from raftcluster.storage.tables import LmdbTableStore
 
 
 class NodeStorage:
-    """Holds the event log, the replicated log, the tables, and the rows that only this node has."""
+    """A node's open stores: the event log, the replicated log, the tables, and the node-local rows."""
 
     def __init__(
         self,
@@ -31,10 +31,10 @@ class NodeStorage:
         *,
         has_app: bool,
     ) -> None:
-        """Open the files, and register their closing with `undo`. Raises `StorageRefusal` or a subclass."""
+        """Open the files, and register their cleanup with `undo`. Raises `StorageRefusal` or a subclass."""
         self.directory = directory
 
-        # The event log comes first, because the troubles of the others are events.
+        # The event log is opened first, because problems with the other stores are recorded as events.
         recorder = Recorder(EventLog(directory.events), facts, outlet, kinds=event_kinds)
         self.recorder = undo.enter_context(closing(recorder))
 

@@ -1,4 +1,4 @@
-"""The parts of a node's surroundings that `raftcluster.testing` replaces."""
+"""The parts of a node's environment that `raftcluster.testing` replaces."""
 
 from __future__ import annotations
 
@@ -11,15 +11,18 @@ from raftcluster.transport.mint import Signer
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """The defaults are those of a real host. The functions are called from any thread, and must not block."""
+    """A node's replaceable dependencies, with defaults for a real host.
+
+    The functions may be called from any thread, and must not block.
+    """
 
     advanced_ms: Callable[[], int] = lambda: 0
-    """Returns the milliseconds by which a test has moved the cluster's time ahead. See `Ports.advanced_ms`."""
+    """Returns the milliseconds by which a test has advanced cluster time. See `Ports.advanced_ms`."""
     can_reach: Callable[[str], bool] = lambda peer: True
     """Returns False for the id of a member from which this node is cut off. Call `Mesh.recheck` after a change."""
     sign: Signer | None = None
-    """If this is set, it signs certificates in place of the child process that usually does."""
+    """If set, signs certificates instead of the usual child process."""
     wrap_machine: Callable[[StateMachine], StateMachine] = lambda machine: machine
-    """Returns what the node runs in place of one of the program's own state machines."""
+    """Returns the state machine that the node runs in place of one of the application's own."""
     on_entry: Callable[[int], None] = lambda index: None
-    """Is called with the index of each log entry that the node has applied."""
+    """Called with the index of each log entry that the node has applied."""

@@ -1,4 +1,4 @@
-"""Decides when cluster time that is behind may jump to the clocks. It runs on the tick thread."""
+"""Decides when lagging cluster time may jump forward to the wall clocks. Runs on the tick thread."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger("raftcluster.node")
 
 
 def supervise_clock(replica: Replica, perishables: Sequence[Perishable]) -> None:
-    """Have the replica's clock ask the tables before it jumps."""
+    """Make the replica's clock consult the tables before it jumps."""
     replica.clock.can_jump = partial(_can_jump, replica)
     replica.clock.believed_ms = partial(_believed_ms, replica, perishables)
     replica.clock.has_applied_all = partial(_has_applied_all, replica)
@@ -42,7 +42,7 @@ def _has_applied_all(replica: Replica) -> bool:
 
 
 def _log_held_back(lag_ms: float) -> None:
-    """Warn at once, because a program may end before the alarm `clock` is raised."""
+    """Log a warning immediately, because the application may exit before the `clock` alarm is raised."""
     log.warning(
         "cluster time is held back by %s, because no second host confirms this host's clock; nothing expires or falls "
         "due by that date (if it is wrong, set the clock; if it is right, start another member, or run "
@@ -63,7 +63,7 @@ def _can_jump(replica: Replica) -> bool:
 
 
 def confirm_clock(replica: Replica, today: str) -> None:
-    """Carry out `Members.confirm_clock`."""
+    """Implement `Members.confirm_clock`: let cluster time jump to the leader's clock if that matches `today`."""
     if not replica.engine.is_leader:
         remedy = "confirm the clock on the leader, which `raftcluster status` names"
         raise Rejected("this node is not the leader", subject="clock", remedy=remedy)

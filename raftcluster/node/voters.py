@@ -18,7 +18,7 @@ from raftcluster.transport.certificates import BACKDATED
 
 
 class EngineVoters:
-    """Reads and changes the set of voters. Any thread but the tick thread may use it."""
+    """Reads and changes the set of voters. Usable from any thread except the tick thread."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -32,7 +32,7 @@ class EngineVoters:
         return Quorum(replica.journal.voters(), frozenset({replica.me, *replica.guard.linked}))
 
     def confirm_clock(self, today: str) -> None:
-        """Carry out `Members.confirm_clock`."""
+        """Run `time_jump.confirm_clock` on the tick thread, for `Members.confirm_clock`."""
         self._runtime.call(lambda replica: time_jump.confirm_clock(replica, today))
 
     def status(self, learners: Collection[str]) -> VoterStatus:
@@ -58,16 +58,16 @@ class EngineVoters:
         return self._runtime.call(lambda replica: replica.journal.voters())
 
     def add_voter(self, node_id: str) -> None:
-        """Make a learner a voter. Raises `Unavailable`."""
+        """Promote a learner to a voter. Raises `Unavailable`."""
         if node_id not in self._voters():
             self._change(VoterChange("add", node_id))
 
     def remove_voter(self, node_id: str) -> None:
-        """Take away a member's vote.
+        """Remove a member from the set of voters.
 
         Raises:
-            Unavailable: The change was not committed. A leader that is to lose its own vote also raises this: it hands
-                the leadership over, and its successor makes the change.
+            Unavailable: The change was not committed. Also raised by a leader that is asked to remove itself: it hands
+                over leadership, and its successor makes the change.
             Rejected: Too few of the remaining voters are up to form a quorum.
         """
         if node_id not in self._voters():
@@ -86,11 +86,11 @@ class EngineVoters:
         self._change(VoterChange("rem", node_id))
 
     def transfer_leadership(self) -> None:
-        """If this node leads, begin to move the leadership to another voter. Raises `Unavailable`."""
+        """If this node is the leader, start transferring leadership to another voter. Raises `Unavailable`."""
         self._runtime.call(lambda replica: replica.engine.is_leader and replica.leadership.transfer())
 
     def _change(self, change: VoterChange, seconds: float = 5.0) -> None:
-        """Propose a change of the voters, and wait at most `seconds` for its commit. Raises `Unavailable`."""
+        """Propose a voter change, and wait up to `seconds` for it to commit. Raises `Unavailable`."""
         committed: Future[bool] = Future()
 
         if not self._runtime.call(lambda replica: replica.change_voters(change, committed.set_result)):

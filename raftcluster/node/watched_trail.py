@@ -1,4 +1,4 @@
-"""The audit trail of a program's extension, as the node reads it. Its faults do not stop the other trails' events."""
+"""A wrapper for the audit trail of an application's extension, so that its faults do not block other trails."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from raftcluster.node.hook import Hook
 
 
 class WatchedTrail(AuditTrail):
-    """Calls the methods of a trail as hooks. The trail is empty while they fail, or its state machine does not run."""
+    """Calls a trail's methods as hooks. The trail appears empty while they fail or its state machine is not running."""
 
     def __init__(
         self, trail: AuditTrail, kinds: Sequence[EventKind], node: ExtendedNode, hook: Callable[[str], Hook]
     ) -> None:
-        """`kinds` are the events of the trail's extension, and `hook` returns its hook of a name."""
+        """Wrap `trail`. `kinds` are its extension's event kinds, and `hook` returns that extension's hook by name."""
         self.name = trail.name
         self.machine = trail.machine
         self.is_polled = trail.is_polled

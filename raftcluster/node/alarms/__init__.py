@@ -1,16 +1,16 @@
-"""Alarms are conditions that need an operator. Each one is announced once for the whole cluster.
+"""Alarms: conditions that need an operator. Each alarm is announced once for the whole cluster.
 
-`catalogue` has every kind of alarm. The parts of a node report their present faults with `troubles()`, and a *trouble*
-that lasts becomes an alarm. The thread of `monitor` repeats these steps:
+`catalogue` lists every kind of alarm. A node's components report their current faults through `troubles()`, and a fault
+that persists becomes an alarm. The thread in `monitor` loops over these steps:
 
-1. `sampler` measures the node's state. `disk_watch` tells it about the disk.
-2. `conditions` finds what is wrong in one sample, and has the texts. `progress` finds what only a series of samples
-   shows.
-3. `tracker` joins these findings with the reports of the other members, and decides which node announces them. It uses
-   `debouncer` to wait until a condition has lasted, and `ledger` to remember what was announced.
-4. `outlets` runs the operator's command, and publishes a notification.
+1. `sampler` measures the node's state, and gets the state of the disk from `disk_watch`.
+2. `conditions` detects problems in a single sample, and contains the alarm texts. `progress` detects problems that show
+   only in a series of samples.
+3. `tracker` merges these findings with the other members' reports, and decides which node announces them. It uses
+   `debouncer` to wait until a condition has persisted, and `ledger` to remember what was announced.
+4. `outlets` runs the operator's alarm command and publishes a notification.
 
-`alarm` defines an alarm itself. `fitness` judges from a status whether the node can do its job, for which `state_age`
-measures the main evidence. `health` joins that judgement with the alarms, for monitoring systems. `first_cause`
-chooses the one next step.
+`alarm` defines the alarm type. `fitness` decides from a status whether the node can do its job, mainly from the age
+that `state_age` measures. `health` combines that result with the alarms, for monitoring systems. `first_cause` chooses
+the operator's next step.
 """

@@ -1,4 +1,4 @@
-"""Defines an alarm as operators see it."""
+"""An alarm as operators see it."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.status import AlarmRow
 
 Key = tuple[str, str]
-"""An alarm is identified by its code and its subject."""
+"""The code and the subject, which together identify an alarm."""
 
 
 class ClusterAlarm(NamedTuple):
-    """A condition that needs an operator. Its text may change while it lasts, its key does not."""
+    """A condition that needs an operator. Its text may change while the alarm is active, but its key does not."""
 
     code: str
-    """This names the kind of condition, such as `member-down`."""
+    """The kind of condition, such as `member-down`."""
     subject: str
-    """This is the name of a member, the names at the two ends of a link, or "" for the whole cluster."""
+    """The name of a member, the names at the two ends of a link, or "" for the whole cluster."""
     text: str
-    """This says what is wrong."""
+    """A description of the problem."""
     remedy: str = ""
-    """This says what to do. It is empty if the text says so already."""
+    """What to do about the problem. Empty if `text` already includes the remedy."""
 
     @property
     def key(self) -> Key:
@@ -35,12 +35,12 @@ class ClusterAlarm(NamedTuple):
 
     @property
     def title(self) -> str:
-        """The code and the subject as one text, such as "member-down mx2"."""
+        """The code and the subject as one string, such as "member-down mx2"."""
         return f"{self.code} {self.subject}".strip()
 
     @property
     def urgency(self) -> tuple[bool, ClusterAlarm]:
-        """A key for sorting, which puts the critical alarms first."""
+        """A sort key that puts critical alarms first."""
         return self.level != "critical", self
 
     def __str__(self) -> str:

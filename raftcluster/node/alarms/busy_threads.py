@@ -1,7 +1,7 @@
-"""Notices when the program's own threads keep the node from running.
+"""Detects when the application's threads starve the node.
 
-Python runs one thread at a time. A thread of the node gives up its turn at each read and write, and gets it back only
-after the busy threads have had theirs.
+Python runs one thread at a time. A node thread releases the GIL on every read and write, and gets it back only after
+the busy threads have had their turns.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from raftcluster.internal.quiet_log import QuietLog
 
 LOOK_SECONDS: Final = 2.0
 BUSY_SHARE: Final = 0.8
-"""The program's threads are suspected if they have used this share of the process's time on the processors."""
+"""Share of the process's CPU time at which the application's threads are suspected of starving the node."""
 PROBES: Final = 8
 LONG_WAIT_SECONDS: Final = 0.01
-"""The node is starved if it waits this long for its turn on average. One busy thread makes it wait half as long."""
+"""Average wait for the GIL at which the node counts as starved. A single busy thread causes half this wait."""
 REMEMBERED_SECONDS: Final = 60.0
 
 log = logging.getLogger("raftcluster.node")
 
 
 class BusyThreads(Background):
-    """Measures how long a thread of the node waits for its turn, and logs a warning if the program is the cause."""
+    """Measures how long a node thread waits for the GIL, and logs a warning if the application is the cause."""
 
     def __init__(self) -> None:
         super().__init__("alarms-threads", first_pause=LOOK_SECONDS)
@@ -39,7 +39,7 @@ class BusyThreads(Background):
         self._found_at = -math.inf
 
     def finding(self) -> str:
-        """Return the cause and its remedy if the node was starved lately, or an empty text. Any thread may call it."""
+        """Return the cause and its remedy if the node was starved recently, or an empty string. Thread-safe."""
         return self._finding if time.monotonic() - self._found_at < REMEMBERED_SECONDS else ""
 
     def _step(self) -> float:
@@ -53,7 +53,7 @@ class BusyThreads(Background):
         return LOOK_SECONDS
 
     def _is_program_busy(self) -> bool:
-        """Return True if several threads of the program have done most of the process's work since the last look."""
+        """Return True if several application threads used most of the process's CPU time since the last poll."""
         threads_before = self._thread_seconds
         process_before = self._process_seconds
         self._thread_seconds = _seconds_of_other_threads()
@@ -64,11 +64,11 @@ class BusyThreads(Background):
 
 
 def _seconds_of_other_threads() -> dict[int, float]:
-    """Return the processor time of each thread that is not the library's, by its id in the kernel."""
+    """Return the CPU time of each thread that does not belong to the library, by kernel thread id."""
     seconds = {}
     for thread in threading.enumerate():
         if thread.native_id is not None and not thread.name.startswith("raftcluster-"):
-            # This is Linux's id of the thread's clock. `pthread_getcpuclockid` may crash for a thread that has ended.
+            # Linux's id for the thread's CPU clock. `pthread_getcpuclockid` may crash for a thread that has exited.
             clock = (~thread.native_id << 3) | 6
             with suppress(OSError):
                 seconds[thread.native_id] = time.clock_gettime(clock)

@@ -1,7 +1,7 @@
-"""The catalogue of alarms: every code, with all that follows from it. This module does no input or output.
+"""The catalog of alarms: every alarm code and its properties. This module does no I/O.
 
-Codes never change, because operators' commands and the members of other releases go by them. The part that finds a
-fault gives only the code and a text about the case.
+Codes never change, because operators' commands and members that run other releases rely on them. A component that
+detects a fault supplies only the code and a description of the specific case.
 
 `./run docs` generates `docs/reference/alarms.md` from this file. The fields `meaning`, `remedy` and `ends` are Markdown
 for that page.
@@ -14,56 +14,56 @@ from typing import Final, Literal, NamedTuple
 
 
 class Unready(NamedTuple):
-    """Says why a node that has an alarm is not ready."""
+    """The reason why an alarm makes a node unready."""
 
     precedence: int
-    """Of several reasons, the one with the lowest number is given."""
+    """If several reasons apply, the one with the lowest number is reported."""
     reason: str
-    """`/ready` shows this text without a login, so it has no names."""
+    """The text that `/ready` shows. It contains no names, because that route needs no login."""
 
 
 @dataclass(frozen=True, slots=True)
 class AlarmKind:
-    """One row of the catalogue."""
+    """The catalog entry for one alarm code."""
 
     code: str
     _: KW_ONLY
     meaning: str
-    """This says when the alarm begins, and what that means for the cluster."""
+    """When the alarm is raised, and what that means for the cluster."""
     remedy: str
-    """This says what the operator should do."""
+    """What the operator should do."""
     ends: str
-    """This completes the sentence "It ends ..."."""
+    """When the alarm is cleared, worded to complete the sentence "It ends ..."."""
 
     level: Literal["warning", "critical"] = "warning"
     """An alarm is critical if a node cannot decide with the cluster, or decides by other data."""
     unready: Unready | None = None
-    """If this is set, the alarm makes the node that it concerns unready."""
+    """If set, the alarm makes the affected node unready."""
     is_measured: bool = False
-    """This is true if `conditions` finds the alarm in the node's samples. Parts of the node report the others."""
+    """True if `conditions` detects the alarm in the node's samples, False if a component of the node reports it."""
     is_shared: bool = False
-    """This is true if the parts of several nodes report the same fault, which is one alarm about the whole cluster."""
+    """Whether several nodes report the same fault, which then counts as one cluster-wide alarm."""
 
     rank: int = 0
-    """An alarm may follow from any alarm of a lower rank. So the next step is about one of the lowest."""
+    """Causal order: any alarm of a lower rank may be the cause of this one, so the next step addresses the lowest."""
     is_obstacle: bool = False
-    """This is true if the alarm explains why members cannot connect. Its step comes before those for the members."""
+    """Whether the alarm explains why members cannot connect. If so, its step precedes those for missing members."""
     is_advised: bool = False
-    """This is true if the remedy depends on the other members. The alarm's text then ends with the next step."""
+    """Whether the remedy depends on the other members. If so, the next step is appended to the alarm's text."""
     short_remedy: str = ""
-    """The alarm itself has this remedy, because the text of its part names only the cause."""
+    """The remedy to attach to the alarm, because the reporting component's text names only the cause."""
     command: str = ""
-    """The next step is to run `raftcluster` with these arguments. Other alarms need a repair, or only time."""
+    """Arguments of the `raftcluster` command that is the next step. Empty if the alarm needs a repair or just time."""
     repair: str = ""
-    """The next step describes the repair with these words, in place of the alarm's own remedy."""
+    """The description of the repair that the next step shows instead of the alarm's own remedy."""
     needs_restart: bool = False
-    """This is true if the next step restarts the node after the repair."""
+    """Whether the next step includes a restart of the node after the repair."""
     needs_all_members: bool = False
-    """This is true if the command that ends the alarm may be refused while a member is still joining."""
+    """Whether the command that clears the alarm may be refused while a member is still joining."""
 
     @property
     def is_reserved(self) -> bool:
-        """True if the members draw conclusions from this code, so that a program's extension must not raise it."""
+        """True if members act on this code, so an application's extension must not raise it."""
         return self.is_measured or self.is_shared or self.level == "critical"
 
 
@@ -923,9 +923,9 @@ TOPICS: Final = {
 }
 """Maps each heading of the reference page to its alarms."""
 KINDS: Final = {kind.code: kind for kinds in TOPICS.values() for kind in kinds}
-"""Maps each code to its row."""
+"""The catalog entries by alarm code."""
 
 
 def kind_of(code: str) -> AlarmKind:
-    """Return the row of a code. That of an extension, of an error or of a later release is a plain warning."""
+    """Return the catalog entry for `code`. Codes of extensions, errors and later releases are plain warnings."""
     return KINDS.get(code) or AlarmKind(code, meaning="", remedy="", ends="")

@@ -1,4 +1,4 @@
-"""Keeps conditions that come and go from becoming a flood of alarms. This module does no input or output."""
+"""Debouncing, so that flapping conditions do not cause a flood of alarms. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from raftcluster.node.alarms.conditions import AlarmCondition
 class _Raised(NamedTuple):
     alarm: ClusterAlarm
     until: float
-    """The alarm ends at this time, unless its condition is found again."""
+    """Time at which the alarm is cleared, unless its condition is detected again."""
 
 
 class Debouncer:
-    """Raises an alarm once its condition has lasted, and ends it once the condition has been absent for a while."""
+    """Raises an alarm once its condition has persisted, and clears it once the condition has been gone for a while."""
 
     def __init__(self, raised: Iterable[ClusterAlarm] = (), until: float = 0.0) -> None:
-        """Begin with the alarms `raised`, which last until the time `until` even without their conditions."""
+        """Start with the alarms `raised`, which stay active until time `until` even if their conditions are absent."""
+        # When each current condition was first detected.
         self._since: dict[Key, float] = {}
-        """Maps each present condition to the time at which it began."""
         self._raised = {each.key: _Raised(each, until) for each in raised}
 
     def step(
         self, now: float, found: Iterable[AlarmCondition], known: Mapping[Key, ClusterAlarm]
     ) -> list[ClusterAlarm]:
-        """Take the present conditions, and return the alarms. Those that are `known` continue without a wait."""
+        """Return the active alarms, given the conditions `found` now. Already `known` alarms skip the hold time."""
         present = {each.alarm.key: each for each in found}
         self._since = {key: self._since.get(key, now) for key in present}
         self._raised = {key: each for key, each in self._raised.items() if now < each.until}
@@ -40,11 +40,11 @@ class Debouncer:
         return alarms[: limits.ALARMS]
 
     def is_present(self, key: Key) -> bool:
-        """Return True if the last step has found this condition, whether or not it is an alarm yet."""
+        """Return True if the last step saw this condition, whether or not it has become an alarm yet."""
         return key in self._since
 
     def restart_waits(self) -> None:
-        """Forget for how long the conditions have been present."""
+        """Restart the hold time of every condition."""
         self._since = {}
 
 

@@ -1,4 +1,4 @@
-"""Watches for a disk that hangs. Such a disk reports no error: calls to it just do not return."""
+"""Detects a hung disk. Such a disk reports no error: calls to it simply never return."""
 
 from __future__ import annotations
 
@@ -13,17 +13,19 @@ from raftcluster.internal import limits
 from raftcluster.internal.background import Background
 
 DISK_PROBE_SECONDS: Final = 2.0
-"""A sync at this interval shows whether the disk answers."""
+"""Interval between the fsync calls that test whether the disk responds."""
 PROBES_PER_WRITE: Final = 5
-"""One of this many probes has something to sync, which writes about 12 kB. The others may not reach a disk that has no
-write cache."""
+"""Only one in this many probes has something to sync, which writes about 12 kB.
+
+The other probes may never reach a disk that has no write cache.
+"""
 
 
 log = logging.getLogger("raftcluster.alarms")
 
 
 class DiskSpace(NamedTuple):
-    """The space of the file system that holds a directory."""
+    """Free and total space of the file system that holds a directory."""
 
     directory: str
     free_bytes: int
@@ -31,25 +33,25 @@ class DiskSpace(NamedTuple):
 
 
 class DiskWatch(Background):
-    """Probes the disk at intervals, on a thread of its own. Any thread may read the results.
+    """Probes the disk periodically on its own thread. Any thread may read the results.
 
-    A probe reads the free space, waits while the file system is frozen, and syncs a file. Some probes first give that
-    file a new modification time. All that works on a full disk, too.
+    A probe reads the free space, blocks while the file system is frozen, and fsyncs a file. Some probes first update
+    the file's modification time. All of these calls work even on a full disk.
     """
 
     def __init__(self, file: Path) -> None:
         super().__init__("alarms-disk", close_seconds=limits.DISK_HANG_SECONDS, first_pause=DISK_PROBE_SECONDS)
         self._probes = 0
         self._file = file
+        # Monotonic start time of the pending disk call, or None between probes.
         self._began: float | None = None
-        """This is the monotonic time at which the current call to the disk began, or None between probes."""
         self.space: DiskSpace | None = None
-        """This is the space that was read last, or None if it could never be read."""
+        """The latest reading of the disk space, or None if no reading has succeeded yet."""
         with suppress(OSError):
             self._read_space(file)
 
     def waiting(self) -> float:
-        """Return the seconds for which the current call to the disk has not returned, or 0 if there is none."""
+        """Return how many seconds the pending disk call has been blocked, or 0 if there is none."""
         began = self._began
         return 0.0 if began is None else time.monotonic() - began
 
@@ -65,14 +67,14 @@ class DiskWatch(Background):
                     call(descriptor)
             finally:
                 os.close(descriptor)
-        except OSError as error:  # The stores report a disk that fails.
+        except OSError as error:  # Reporting a failing disk is left to the stores.
             log.debug("the disk was not probed: %s", error)
         finally:
             self._began = None
         return DISK_PROBE_SECONDS
 
     def _wait_while_frozen(self, descriptor: int) -> None:
-        """Ask for a change that cannot succeed. Linux waits for a frozen file system before it refuses that."""
+        """Attempt a change that cannot succeed. Linux waits for a frozen file system to thaw before it fails."""
         with suppress(NotADirectoryError):
             self._file.rmdir()
 

@@ -1,4 +1,4 @@
-"""Chooses among the present alarms what the operator should do first. This module does no input or output."""
+"""Chooses what the operator should do first, given the active alarms. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from raftcluster.node.alarms.catalogue import kind_of
 def first_step(
     situation: Situation, alarms: Sequence[ClusterAlarm], joining: Collection[str] = (), absent: Collection[str] = ()
 ) -> Step:
-    """Return the next step, given at least one alarm.
+    """Return the operator's next step. There must be at least one alarm.
 
-    A known obstacle comes first. Missing members come next, because most commands need them.
+    Known connectivity problems come first. Missing members come next, because most commands need them.
 
-    `joining` has the names of the members that have not reported their features yet. `absent` has those of the voters
-    on the roster that are no members, and do not ask to join.
+    `joining` names the members that have not reported their features yet. `absent` names the roster's voters that are
+    not members and are not asking to join.
     """
-    if situation.obstacle is not None:  # Even while all links last, it keeps out new connections, as for held mail.
+    if situation.obstacle is not None:  # Even if all links are up, it blocks new connections, e.g. for held mail.
         return situation.obstacle
     if step := _alarmed_obstacle(situation, alarms) or next_step(situation):
         return step
-    if any(each.code == "clock" for each in alarms):  # The dates of certificates are judged by the clocks.
+    if any(each.code == "clock" for each in alarms):  # A wrong clock also makes certificate dates look wrong.
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
     alarm = min(alarms, key=lambda each: (kind_of(each.code).rank, each.urgency))
     if alarm.code == "forming" and absent:
@@ -48,12 +48,12 @@ def first_step(
 
 
 def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
-    """Return the step for a running host that has an alarm about an obstacle, or None if there is no such host."""
-    # The alarms of a member that is down stay, although their cause may be gone.
+    """Return the step for a running host with an alarm about blocked connections, or None if there is no such host."""
+    # The alarms of a member that is down stay active, although their cause may be gone.
     running = situation.having(MemberStanding.UP)
     obstacles = sorted(alarm for alarm in alarms if kind_of(alarm.code).is_obstacle and alarm.subject in running)
     for alarm in obstacles:
-        if alarm.subject == situation.me:  # It comes first, so that two hosts do not point at each other.
+        if alarm.subject == situation.me:  # This host comes first, so that two hosts do not point at each other.
             return simple_step(alarm.code, alarm.text, *_commands_for(situation, alarm, situation.me))
     if not obstacles:
         return None
@@ -62,7 +62,7 @@ def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> S
 
 
 def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[HostCommand]:
-    """Return what ends an alarm on one of the hosts that have it."""
+    """Return the commands that clear `alarm` on `host`, which is one of the affected hosts."""
     kind = kind_of(alarm.code)
     if kind.command:
         return [situation.launcher.run(host, *kind.command.split())]

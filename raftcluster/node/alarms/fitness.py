@@ -1,8 +1,9 @@
-"""Judges whether a node has lately shown that it can do its job. This module does no input or output.
+"""Decides whether a node has recently shown that it can do its job. This module does no I/O.
 
-The health check, `/ready`, the status page and the metrics all use this judgement. The absence of alarms is not enough
-for it, because an alarm needs a known cause, some seconds, and a thread that looks for it. So the judgement is made by
-whoever reads the status, from the age of the node's evidence. That there is a status shows that the tick thread runs.
+The health check, `/ready`, the status page and the metrics all use this decision. The absence of alarms is not enough,
+because an alarm needs a known cause, takes a few seconds, and depends on a thread to detect it. The reader of the
+status therefore decides, based on the age of the node's evidence. The existence of a status proves that the tick thread
+is running.
 """
 
 from __future__ import annotations
@@ -13,27 +14,27 @@ from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.status import NodeStatus, has_leader
 
 BEHIND_SECONDS: Final = 3.0
-"""A member that may lack what was committed this long ago is behind. This outlasts an election with a split vote."""
+"""A member is behind if it may lack entries committed this long ago. Longer than an election with a split vote."""
 READY_ENTRIES: Final = 1_000
-"""A node with more entries that are committed but not applied is behind, since a check would wait for them."""
+"""Maximum number of committed but unapplied entries. With more, a node is behind, since checks would wait for them."""
 UNWATCHED_SECONDS: Final = 5.0
-"""The alarms of a node that has not looked for any for this long say nothing. It usually looks twice a second."""
+"""Time without a monitor step after which a node's alarms are meaningless. Steps normally run twice a second."""
 
 
 def unfit_reason(status: NodeStatus) -> str:
-    """Return why the node cannot be relied on, or an empty text if it can. The text is public, so it has no names."""
+    """Return why the node cannot be relied on, or an empty string. The text is public, so it contains no names."""
     return _missing_evidence(status) or alarmed_reason(status)
 
 
 def alarmed_reason(status: NodeStatus) -> str:
-    """Return the reason if an alarm says that the node is unfit, and otherwise an empty text."""
+    """Return the reason if an alarm marks the node as unfit, or an empty string otherwise."""
     codes = {row["code"] for row in status.get("cluster_alarms", ()) if row["subject"] in ("", status["name"])}
     reasons = [unready for code in codes if (unready := kind_of(code).unready)]
     return min(reasons).reason if reasons else ""
 
 
 def _missing_evidence(status: NodeStatus) -> str:
-    """Return what the node has not shown lately. Before release 0.4 a status has no ages, and only the rest counts."""
+    """Return why the status itself shows the node to be unfit, or "". Before 0.4, a status has no ages to check."""
     if status["failure"]:
         return "the node has failed"
     if status["storage"] != "ok":

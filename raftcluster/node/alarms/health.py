@@ -1,4 +1,4 @@
-"""Judges a node's status as monitoring plugins do, with a level, one line of text, and performance data."""
+"""A node's health in the format of monitoring plugins: a level, one line of text, and performance data."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ from raftcluster.node.alarms.fitness import alarmed_reason, unfit_reason
 from raftcluster.status import NodeStatus
 
 LEVELS: Final = ("ok", "warning", "critical", "unknown")
-"""The position of each level is its exit code."""
+"""The health levels, indexed by their exit codes."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
     """The health of a node and its cluster, as a monitoring plugin reports it.
 
-    Make one with `NodeHealth.from_status(node.status())`. `str()` of it is the line that a plugin prints.
+    Create one with `NodeHealth.from_status(node.status())`. `str()` returns the line that a plugin prints.
     """
 
     level: str
-    """This is `ok`, `warning`, `critical` or `unknown`."""
+    """One of `ok`, `warning`, `critical` and `unknown`."""
     summary: str
-    """This has the texts of the alarms. Without any, it says how many members are linked, and who leads."""
+    """The texts of the alarms or, if there are none, the number of linked members and the name of the leader."""
     performance: Mapping[str, float] = field(default_factory=dict)
-    """These are figures for graphs, such as `members`, `linked` and `disk_free_bytes`."""
+    """Figures for graphs, such as `members`, `linked` and `disk_free_bytes`."""
     alarms: tuple[ClusterAlarm, ...] = ()
-    """These are the alarms of all members, the critical ones first."""
+    """The alarms of all members, critical ones first."""
 
     @classmethod
     def from_status(cls, status: NodeStatus) -> Self:
-        """Judge the result of `status()`.
+        """Derive the health from the result of `status()`.
 
-        The level is that of the most urgent alarm. It is `ok` only if the node has also shown in the last seconds that
-        it can do its job. If it has not, and no alarm says so, the result has the warning `not-ready`. An election or a
-        short restart of another member leaves the level as it is.
+        The level is that of the most urgent alarm. It is `ok` only if the node has also shown in the last few seconds
+        that it can do its job. If it has not, and no alarm reports that, the result includes the warning `not-ready`.
+        An election or a brief restart of another member does not change the level.
         """
         alarms = sorted(_alarms(status) + _unfitness(status), key=lambda each: each.urgency)
         members = status["members"]
@@ -69,9 +69,10 @@ class NodeHealth:
 
     @classmethod
     def from_error(cls, error: RaftclusterError) -> Self:
-        """Judge a call of `status()` that has raised `error`.
+        """Return the health of a node whose `status()` call raised `error`.
 
-        The level is `critical`. For `MissingPrivilege` it is `unknown`, because that says nothing about the node.
+        The level is `critical`, except for `MissingPrivilege`: that error says nothing about the node, so the level is
+        `unknown`.
         """
         return cls("unknown" if isinstance(error, MissingPrivilege) else "critical", str(error))
 
@@ -88,7 +89,7 @@ class NodeHealth:
 
 
 def _unfitness(status: NodeStatus) -> list[ClusterAlarm]:
-    """Return a warning if the node is unfit, and no alarm says so. It is neither sent to peers nor announced."""
+    """Return a warning if the node is unfit and no alarm reports it. It is neither sent to peers nor announced."""
     reason = unfit_reason(status)
     if not reason or alarmed_reason(status):
         return []
@@ -98,7 +99,7 @@ def _unfitness(status: NodeStatus) -> list[ClusterAlarm]:
 
 
 def _alarms(status: NodeStatus) -> list[ClusterAlarm]:
-    """Return the alarms of all members, also from the status of a node that runs an older version."""
+    """Return the alarms of all members. Also accepts the status of a node that runs an older version."""
     if "cluster_alarms" in status:
         return [
             ClusterAlarm(row["code"], row["subject"], row["text"], row["remedy"]) for row in status["cluster_alarms"]

@@ -1,6 +1,7 @@
-"""The ledger records which alarms were announced. Members merge their ledgers over their links.
+"""The ledger of announced alarms.
 
-So it needs neither a quorum nor disk space. This module does no input or output.
+Members merge their ledgers by gossip over their links, so the ledger needs neither a quorum nor disk space. This module
+does no I/O.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 
 
 class AlarmChange(NamedTuple):
-    """The beginning or the end of an alarm. Of two changes of the same alarm, the greater one is the later one."""
+    """The raising or clearing of an alarm. Of two changes to the same alarm, the later one compares greater."""
 
     number: int
-    """This is greater than the number of each change, of any alarm, that the announcing node knew."""
+    """Lamport timestamp: greater than that of every change, to any alarm, that the announcing node had seen."""
     is_raised: bool
-    """This is true for the beginning of the alarm, and false for its end."""
+    """True if the alarm was raised, False if it was cleared."""
     is_published: bool
-    """This is true once the notification about the change is committed."""
+    """Whether the notification about this change has been committed."""
     alarm: ClusterAlarm
 
     @property
@@ -38,24 +39,24 @@ class AlarmChange(NamedTuple):
 
     @classmethod
     def from_value(cls, row: Value) -> AlarmChange:
-        """Make a change from the result of `to_value`."""
+        """Create a change from the result of `to_value`."""
         number, is_raised, is_published, alarm = row
         return cls(number, is_raised, is_published, ClusterAlarm(*alarm))
 
 
 class AlarmLedger:
-    """Keeps the latest change of each alarm. Ledgers that have merged the same changes, in any order, are equal."""
+    """The latest change of each alarm. Ledgers that have merged the same changes, in any order, are equal."""
 
     def __init__(self) -> None:
         self.changes: dict[Key, AlarmChange] = {}
-        """Maps the key of each alarm to its latest change. The oldest change comes first."""
+        """The latest change of each alarm by key, oldest first."""
         self.digest = 0
-        """This is a checksum of all changes, by which members see whether their ledgers are equal."""
+        """A checksum of all changes, which members use to compare their ledgers."""
 
     def merge(self, changes: Iterable[AlarmChange]) -> None:
-        """Take those of the `changes` that are later than the known ones.
+        """Merge `changes` into the ledger, keeping the latest change of each alarm.
 
-        Beyond `limits.ALARMS`, the alarms that ended first are forgotten.
+        If there are more than `limits.ALARMS` alarms, those that were cleared first are dropped.
         """
         oldest_first = sorted([*self.changes.values(), *changes])
         latest = {each.alarm.key: each for each in oldest_first}
@@ -65,14 +66,14 @@ class AlarmLedger:
         self.digest = zlib.crc32(pack(self.to_value())) if kept else 0
 
     def add(self, alarm: ClusterAlarm, *, is_raised: bool) -> AlarmChange:
-        """Record that an alarm has begun or ended, and return the change."""
+        """Record that an alarm was raised or cleared, and return the change."""
         number = 1 + max((each.number for each in self.changes.values()), default=0)
         change = AlarmChange(number, is_raised, is_published=False, alarm=alarm)
         self.merge([change])
         return change
 
     def raised(self) -> dict[Key, ClusterAlarm]:
-        """Return the alarms that were announced, and whose end was not."""
+        """Return the alarms that were announced as raised and not yet as cleared."""
         return {key: each.alarm for key, each in self.changes.items() if each.is_raised}
 
     def to_value(self) -> list[Value]:

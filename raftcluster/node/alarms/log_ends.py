@@ -1,7 +1,7 @@
-"""Finds out which members lack committed entries while there is no leader that would know it.
+"""Determines which members lack committed entries when there is no leader to track that.
 
-`recover` refuses on such a member, so the advice must not choose it. Members without a leader therefore tell each other
-where their logs end.
+`recover` refuses to run on such a member, so the advice must not recommend it. Members without a leader therefore tell
+each other where their logs end.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class _LogEnd(NamedTuple):
 
 
 class LogEnds:
-    """Exchanges the ends of the logs with the linked members. Runs on the tick thread."""
+    """Exchanges commit indexes and last log indexes with the linked members. Runs on the tick thread."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._can_send = dispatcher.can_send
@@ -34,8 +34,8 @@ class LogEnds:
         dispatcher.handlers[MESSAGE] = self._on_message
 
     def exchange(self, replica: Replica, state_age: float) -> list[str]:
-        """Send this node's end if that is due. Return the members that lack what a linked one has committed."""
-        # A member without a vote takes the last leader for the present one, so only its state shows that none leads.
+        """Send this node's indexes if due, and return the members that lack entries known to be committed."""
+        # A non-voter assumes that the last leader still leads, so only the age of its state reveals a lost leader.
         is_led = replica.has_leader and state_age <= BEHIND_SECONDS
         linked = set() if is_led else replica.guard.linked
         self._of_peers = {peer: end for peer, end in self._of_peers.items() if peer in linked}

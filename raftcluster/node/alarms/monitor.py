@@ -1,7 +1,7 @@
-"""The alarm monitor is a thread that samples the node, drives the `tracker`, and passes on what has changed.
+"""The alarm monitor: a thread that samples the node, drives the `tracker`, and propagates the changes.
 
 Every node records the events, the leader publishes the notifications, and the announcer runs the operator's command.
-The reports of this thread are the node's sign of life. So all that may wait runs on short-lived threads beside it.
+This thread's reports are the node's sign of life, so anything that may block runs on short-lived helper threads.
 """
 
 from __future__ import annotations
@@ -39,29 +39,29 @@ from raftcluster.status import AlarmStatus, NextStep, NodeStatus
 from raftcluster.storage.directory import DataDirectory, read_object
 
 ALARM_REPORT_SECONDS: Final = 1.0
-"""While nothing changes, a member reports its alarms at this interval."""
+"""Interval at which a member sends its alarm report when nothing has changed."""
 
 
 log = logging.getLogger("raftcluster.alarms")
 
 FILE: Final = "alarms.json"
-"""This file in the data directory holds the ledger."""
+"""The file in the data directory that holds the ledger."""
 STEP_SECONDS: Final = 0.5
-"""The monitor takes a sample at this interval."""
+"""Interval between samples."""
 CLOSE_SECONDS: Final = 5.0
-"""`close` waits this long for each of the threads beside the monitor's own."""
+"""How long `close` waits for each helper thread."""
 RETRY_SECONDS: Final = (5.0, 30.0)
-"""These are the pauses between the attempts to run the operator's command."""
+"""Delays between attempts to run the operator's command."""
 LOOKUP_SECONDS: Final = 60.0
-"""The host names of the peers are looked up at this interval while all is well."""
+"""Interval between lookups of the peers' host names while all is well."""
 LOOKUP_AGAIN_SECONDS: Final = 3.0
-"""They are looked up at this interval while a name, this host's address or a link to a voter is missing."""
+"""Interval between lookups while a name does not resolve, this host's address is lost, or a voter has no link."""
 STREAM_AGAIN_SECONDS: Final = 3.0
-"""A stream that could not be opened to a linked peer is tried again at this interval, until it opens."""
+"""Retry interval for a stream that could not be opened to a linked peer. Retries continue until it opens."""
 
 
 class AlarmMonitor(Background):
-    """Finds a node's alarms and announces them. Any thread but the tick thread may call its methods."""
+    """Detects and announces a node's alarms. Its methods may be called from any thread except the tick thread."""
 
     def __init__(
         self,
@@ -90,22 +90,22 @@ class AlarmMonitor(Background):
         self._record = record
         self._command = command
         self._tracker = AlarmTracker(host.id, host.name, time.monotonic(), bool(command), self._read())
+        # The ledger as last written to the file.
         self._saved = self._tracker.ledger.to_value()
-        """This is the ledger as the file has it."""
+        # Arrival time and content of each peer's newest unread message.
         self._received: dict[str, tuple[float, messages.Message]] = {}
-        """Maps each peer to the time of arrival and the content of its newest unread message."""
+        # Time and content of the last message sent to each linked peer.
         self._sent: dict[str, tuple[float, messages.Message]] = {}
-        """Maps each linked peer to the time and the content of the last message to it."""
+        # Changes for which the operator's command has yet to run.
         self._announced: deque[AlarmChange] = deque(maxlen=limits.ALARMS)
-        """The operator's command has yet to run for these changes."""
+        # Published changes that are not yet marked as such in the ledger.
         self._published: deque[AlarmChange] = deque()
-        """These changes were published, and the ledger has yet to learn of it."""
+        # Start time of the last completed step.
         self._stepped_at = time.monotonic()
-        """The last step that ran to its end began at this time."""
         self._looked_up = -math.inf
         self._tried_streams = -math.inf
+        # The latest helper thread for each kind of blocking work.
         self._jobs: dict[str, BackgroundTask] = {}
-        """Holds the last thread of each kind of work that may wait."""
         dispatcher.handlers["alarms"] = self._on_message
 
     def start(self) -> None:
@@ -114,7 +114,7 @@ class AlarmMonitor(Background):
         super().start()
 
     def close(self) -> None:
-        """End the thread, wait a short time for a command that still runs, and save the ledger."""
+        """Stop the thread, wait briefly for any running command, and save the ledger."""
         super().close()
         for job in self._jobs.values():
             job.join(CLOSE_SECONDS)
@@ -124,9 +124,10 @@ class AlarmMonitor(Background):
             self._save(ledger)
 
     def status(self) -> AlarmStatus:
-        """Return the keys of `Node.status` that are about alarms.
+        """Return the alarm-related keys of `Node.status`.
 
-        The troubles of the node's parts are in `alarms` at once. All other conditions appear when they have lasted.
+        Faults that the node's components report appear in `alarms` immediately. All other conditions appear only once
+        they have persisted.
         """
         sample = self._sampler.sample()
         texts: dict[str, list[str]] = {}
@@ -135,9 +136,9 @@ class AlarmMonitor(Background):
                 texts.setdefault(each.code, []).append(str(each))
         alarms = {code: "; ".join(each) for code, each in texts.items()} | dict(sample.troubles)
         if "no-leader" in alarms or "catching-up" in alarms:
-            # A majority is heard, so the advice for its loss would mislead.
+            # A majority is reachable, so advice about a lost majority would be misleading.
             alarms.pop("alone", None)
-        # The failing part may be this monitor, so the alarm about it does not wait for the tracker.
+        # The failing component may be this monitor, so the `background` alarm bypasses the tracker.
         shown = {**self._tracker.shown, **{each.alarm.key: each.alarm for each in conditions.of_background(sample)}}
         found: AlarmStatus = {
             "alarms": alarms,
@@ -160,11 +161,11 @@ class AlarmMonitor(Background):
         return first_step(situation, alarms, sample.joining.values(), sample.absent).to_value()
 
     def lately_linked(self) -> set[str]:
-        """Return the ids of the peers that have had a link too recently to count as down."""
+        """Return the ids of the peers that had a link too recently to count as down."""
         return self._tracker.lately_linked()
 
     def _on_message(self, peer: str, message: messages.Message) -> None:
-        """Keep a peer's message for the next step. This runs on the tick thread."""
+        """Store a peer's message for the next step. Runs on the tick thread."""
         self._received[peer] = (time.monotonic(), message)
 
     def _step(self) -> float:
@@ -173,7 +174,7 @@ class AlarmMonitor(Background):
         return STEP_SECONDS
 
     def _track(self, sample: NodeSample) -> None:
-        """Give the tracker what has arrived and the new sample, and pass on what has changed."""
+        """Feed the received messages and the new sample to the tracker, and propagate the changes."""
         tracker = self._tracker
         now = time.monotonic()
         for peer in list(self._received):
@@ -186,12 +187,12 @@ class AlarmMonitor(Background):
         self._send_reports(now, sample)
         self._record_changes(before, tracker.shown)
         self._begin_jobs(now, sample)
-        # A longer gap between two steps means that the process has stood still, which is no fault of a job.
+        # A longer gap between steps means that the whole process was paused, which should not count against a job.
         self._node_jobs.advance(min(now - self._stepped_at, 2 * STEP_SECONDS), has_outage=tracker.has_outage(sample))
         self._stepped_at = now
 
     def _record_changes(self, before: Mapping[Key, ClusterAlarm], after: Mapping[Key, ClusterAlarm]) -> None:
-        """Record an event for each alarm that has ended or begun."""
+        """Record an event for each alarm that was raised or cleared."""
         for key in sorted(before.keys() - after.keys()):
             alarm = before[key]
             self._record("alarm-ended", code=alarm.code, subject=alarm.subject, text=alarm.text)
@@ -200,7 +201,7 @@ class AlarmMonitor(Background):
             self._record("alarm-raised", code=alarm.code, subject=alarm.subject, level=alarm.level, text=str(alarm))
 
     def _begin_jobs(self, now: float, sample: NodeSample) -> None:
-        """Begin whatever is due of the work that may wait: commands, saving, notifications, probes, look-ups, dials."""
+        """Start any blocking work that is due: commands, saving, notifications, probes, lookups and dialing."""
         tracker = self._tracker
         if self._command and self._announced:
             self._begin("command", partial(self._run_commands, self._command))
@@ -209,7 +210,7 @@ class AlarmMonitor(Background):
         if ledger != self._saved:
             self._begin("save", partial(self._save, ledger))
 
-        # A leader whose version knows no alarms publishes none, so the announcer does it then.
+        # A leader that is too old to support alarms does not publish them, so the announcer does it instead.
         publisher = tracker.report.announcer if sample.leader in sample.older else sample.leader
         unpublished = [each for each in tracker.ledger.changes.values() if not each.is_published]
         if publisher == self._host.id and unpublished:
@@ -231,7 +232,7 @@ class AlarmMonitor(Background):
                 self._begin(f"dial-{peer}", partial(self._sampler.try_stream, peer))
 
     def _send_reports(self, now: float, sample: NodeSample) -> None:
-        """Send each linked peer its message if that has changed, or if it is time for a sign of life."""
+        """Send each linked peer its report message if the content changed or a sign of life is due."""
         self._sent = {peer: self._sent.get(peer, (now, {})) for peer in sample.links if peer not in sample.older}
         for peer, (at, last) in self._sent.items():
             message = self._tracker.message(peer)
@@ -240,15 +241,15 @@ class AlarmMonitor(Background):
                 self._host.post(partial(self._send, peer, message))
 
     def _send(self, peer: str, message: messages.Message) -> None:
-        """Send a message if the peer may get it. This runs on the tick thread."""
+        """Send a message if the peer is allowed to receive it. Runs on the tick thread."""
         if self._dispatcher.can_send(peer, "alarms"):
             self._host.replica.ports.send(peer, message)
 
     def _begin(self, name: str, work: Callable[[], None]) -> None:
-        """Run `work` on a new thread, unless the last one of this name still runs."""
+        """Run `work` on a new thread, unless the previous thread with this name is still running."""
         if name not in self._jobs or not self._jobs[name].is_running:
             job = BackgroundTask(f"alarms-{name}", work, close_seconds=0.0)
-            with suppress(RuntimeError):  # The process may start no more threads; a later step tries again.
+            with suppress(RuntimeError):  # The process has hit its thread limit; a later step retries.
                 job.start()
                 self._jobs[name] = job
 
@@ -265,7 +266,7 @@ class AlarmMonitor(Background):
                     break
 
     def _publish(self, changes: list[AlarmChange]) -> None:
-        """Publish these changes. After a failure, pause before a later step may try again."""
+        """Publish notifications for `changes`. After a failure, sleep to delay the next attempt."""
         try:
             for change in changes:
                 outlets.publish(self._notifications, change)
@@ -286,7 +287,8 @@ class AlarmMonitor(Background):
         """Return the changes in the stored ledger, or none if the file is missing or unusable."""
         try:
             stored = read_object(self._directory.path / FILE) or {}
-            if stored.get("cluster_id") != self._facts["cluster_id"]:  # `recover` makes a new cluster in the directory.
+            # `recover` creates a new cluster in this directory.
+            if stored.get("cluster_id") != self._facts["cluster_id"]:
                 return []
             messages.check({"type": "alarms", "reports": [], "ledger": stored.get("ledger")}, 0)
         except RaftclusterError as error:

@@ -1,7 +1,7 @@
-"""Joins the alarms of observers, so that dozens of them make one warning of each kind.
+"""Aggregates the alarms of observers, so that dozens of observers produce only one warning of each kind.
 
-Members find and exchange an observer's alarms like any other. They are joined only where an operator gets them: in the
-status, in events and in announcements. This module does no input or output.
+Members detect and exchange an observer's alarms like any others. The alarms are aggregated only where an operator sees
+them: in the status, in events and in announcements. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from raftcluster.node.alarms.debouncer import to_line
 
 
 def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -> dict[Key, ClusterAlarm]:
-    """Return the `alarms`, with one warning in place of all that have the same code and concern the named `observers`.
+    """Return `alarms`, with those that concern the named `observers` merged into one warning per code.
 
-    The key of that warning does not depend on which observers it concerns, so it is announced once.
+    The warning's key does not depend on which observers are affected, so it is announced only once.
     """
     joined: dict[Key, ClusterAlarm] = {}
     by_code: dict[str, dict[str, ClusterAlarm]] = {}
@@ -33,7 +33,7 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
 
 
 def split_observers(shown: Iterable[ClusterAlarm], alarms: Iterable[ClusterAlarm]) -> list[ClusterAlarm]:
-    """Return the `shown` alarms, with those of `alarms` that name a host in place of each joined warning."""
+    """Return `shown`, with each aggregated observer warning expanded into the matching per-host `alarms`."""
     by_warning: dict[str, list[ClusterAlarm]] = {}
     for alarm in alarms:
         by_warning.setdefault(f"observers-{alarm.code}", []).append(alarm)
@@ -53,6 +53,6 @@ def _down(names: Collection[str]) -> ClusterAlarm:
 def _alike(code: str, by_name: dict[str, ClusterAlarm]) -> ClusterAlarm:
     first, *others = sorted(by_name)
     example = by_name[first]
-    # The example comes last, because a text that is too long for a message loses its end.
+    # The example comes last, because a text that is too long for a message is truncated.
     who = f"the observers {some_names(sorted(by_name))}, for example" if others else f"the observer {first}"
     return ClusterAlarm(f"observers-{code}", "", f"at {who}: {example.text}", example.remedy)

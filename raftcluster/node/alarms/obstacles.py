@@ -1,6 +1,6 @@
-"""Makes the steps for what a node knows to keep it from the other members. This module does no input or output.
+"""Next steps for known problems that cut a node off from the other members. This module does no I/O.
 
-These causes are harmless: once they are removed, the members link again, and nothing is lost.
+These problems are harmless: once they are fixed, the members reconnect and nothing is lost.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from raftcluster.transport.ports import Address
 
 
 class LostAddress(NamedTuple):
-    """An IP address at which the other members dial this host, and which it has had, but has no more."""
+    """An IP address that the other members dial to reach this host, but that the host no longer has."""
 
     advertised: Address
     former: str
     present: str
-    """Packets to the other members now leave from this IP address. It is empty if this host has no route to them."""
+    """The current source address of packets to the other members. Empty if this host has no route to them."""
 
 
 def open_firewall(me: str, obstacles: Sequence[Obstacle]) -> Step:
-    """Return the step that opens the cluster's port in the chains of another program."""
+    """Return the step that opens the cluster's port in another program's firewall chains."""
     commands = []
     for remedy, is_command in dict.fromkeys((each.remedy, each.is_command) for each in obstacles):
         if is_command:
@@ -41,18 +41,18 @@ def open_firewall(me: str, obstacles: Sequence[Obstacle]) -> Step:
 
 
 def restore_names(me: str, unresolved: Mapping[str, str]) -> Step:
-    """Return the step for host names that cannot be looked up. `unresolved` maps each to the name of its member."""
+    """Return the step for host names that do not resolve. `unresolved` maps each to the name of its member."""
     names = ", ".join(sorted(unresolved))
     alternatives = [Alternative([HostCommand(me, "repair", f"correct DNS or /etc/hosts, so that they have {names}")])]
     for host, member in sorted(unresolved.items()):
-        # A name may have been deleted together with its host. Only the operator knows that, and so has to say it.
+        # The name may have been deleted along with its host. Only the operator can know that, and must confirm it.
         enter = HostCommand(me, "repair", f"enter the last address of {host} in /etc/hosts, and run this command again")
         alternatives.append(Alternative([enter], [Condition("gone", member)]))
     return Step("lookup", f"{me} cannot look up {names}, and so cannot connect to that member", me, alternatives)
 
 
 def announce_address(launcher: Launcher, me: str, lost: LostAddress) -> Step:
-    """Return the step for a host that has got another IP address."""
+    """Return the step for a host whose IP address has changed."""
     host, port = lost.advertised
     cause = f"the other members look for {me} at {lost.former}, but this host no longer has that address"
     give_back = HostCommand(me, "repair", f"give this host the address {lost.former} again")

@@ -1,4 +1,4 @@
-"""Tells the world about a change of an alarm, through the operator's command and through a notification."""
+"""Announces that an alarm was raised or cleared, through the operator's command and a notification."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
 
 ALARM_COMMAND_SECONDS: Final = 30.0
-"""The operator's command is killed after this long, because the next alarm waits for it."""
+"""Timeout after which the operator's command is killed, because it holds up the next alarm."""
 
 
 def run_command(command: str, change: AlarmChange, cluster: str, node: str) -> str:
-    """Run the operator's shell command for one change. Return why it has failed, or "" if it has succeeded.
+    """Run the operator's shell command for one change. Return the reason for a failure, or "" on success.
 
-    The alarm's texts come from other hosts. So they are passed in the environment and on standard input, and never
-    become part of the command. The command's standard error is that of the node.
+    The alarm's texts come from other hosts, so they are passed in the environment and on standard input, and never
+    become part of the command. The command inherits the node's standard error.
     """
     alarm = change.alarm
     variables = {
@@ -56,9 +56,10 @@ def run_command(command: str, change: AlarmChange, cluster: str, node: str) -> s
 
 
 def publish(notifications: Notifications, change: AlarmChange) -> None:
-    """Publish a change, and acknowledge all that it outdates. So the open notifications are the alarms that last.
+    """Publish a change, and acknowledge the notifications that it supersedes.
 
-    Raises `Unavailable` or `OutcomeUnknown`. The call may then be repeated.
+    As a result, the open notifications correspond to the active alarms. Raises `Unavailable` or `OutcomeUnknown`, after
+    which the call is safe to retry.
     """
     alarm = change.alarm
     # The key must leave room for a slash, and for a number of up to 20 digits.
@@ -68,7 +69,7 @@ def publish(notifications: Notifications, change: AlarmChange) -> None:
     known = [each for each in published if each.key.startswith(prefix)]
     stays_open = key if change.is_raised else None
     stale = [each.position for each in known if each.acknowledged is None and each.key != stays_open]
-    if not any(each.key == key for each in known):  # The last leader may have published it.
+    if not any(each.key == key for each in known):  # The previous leader may have published it.
         position = notifications.publish(
             alarm.level if change.is_raised else "info",
             _cut(change.message, notifications_limits.NOTIFICATION_TEXT_BYTES),

@@ -1,6 +1,7 @@
-"""Notices that this host has lost the IP address at which the other members dial it.
+"""Detects that this host has lost the IP address that the other members dial.
 
-An advertised address need not belong to the host, as behind NAT. So only an address that the host has had counts.
+An advertised address need not belong to the host, for example behind NAT. An address therefore counts as lost only if
+the host once had it.
 """
 
 from __future__ import annotations
@@ -17,20 +18,20 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
 _FIELD: Final = "own_addresses"
-"""This field of node.json has the advertised IP addresses that this host had when it was last seen to have any."""
+"""The field of node.json with the advertised IP addresses that this host had when it was last seen to have any."""
 
 
 class OwnAddress:
-    """One thread calls `look`, and any thread may read `lost`."""
+    """Tracks whether this host still has its advertised address. One thread calls `look`; any may read `lost`."""
 
     def __init__(self, directory: DataDirectory, facts: Mapping[str, Any]) -> None:
-        """`facts` is the content of node.json."""
+        """Load the host's last known addresses from `facts`, the content of node.json."""
         self._directory = directory
         self._known: list[str] = facts.get(_FIELD, [])
         self.lost: LostAddress | None = None
 
     def look(self, advertised: Address, peer_hosts: Collection[str]) -> None:
-        """Compare the advertised address with those of this host. This waits for the name servers and the disk."""
+        """Compare the advertised address with this host's addresses. Blocks on DNS and on the disk."""
         host, _ = advertised
         # A host cannot lose a loopback address, which Debian's /etc/hosts gives to the host's own name.
         addresses = [each for each in sockets.addresses(host) if not ip_address(each).is_loopback]
@@ -42,6 +43,6 @@ class OwnAddress:
             present = next(filter(None, map(sockets.source, sorted(peer_hosts))), "")
             self.lost = LostAddress(advertised, former[0], present)
         if own and own != self._known:
-            with suppress(RaftclusterError):  # The next look tries again. The disk has an alarm of its own.
+            with suppress(RaftclusterError):  # The next call retries. Disk errors have their own alarm.
                 self._directory.update_node(**{_FIELD: own})
                 self._known = own

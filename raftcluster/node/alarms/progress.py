@@ -1,6 +1,6 @@
-"""Finds what only a series of samples shows. This module does no input or output.
+"""Detects problems that show only in a series of samples. This module does no I/O.
 
-That is members that stay behind the log, and checks that keep being answered without the cluster.
+There are two: members that keep lagging behind the log, and checks that keep being answered without the cluster.
 """
 
 from __future__ import annotations
@@ -15,20 +15,19 @@ from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 
 DEGRADED_SECONDS: Final = 5.0
-"""A node is degraded when it has answered checks without the cluster for this long, which outlasts
-a change of leader."""
+"""How long a node must answer checks without the cluster to count as degraded. Longer than a leader change."""
 DEGRADED_CHECKS: Final = 3
-"""A node is degraded only after this many such checks in a row, since at a quiet site each may have met an election."""
+"""Minimum number of consecutive failed checks for `degraded`. At a quiet site, a few may each have hit an election."""
 LATE_CHECKS_SECONDS: Final = 60.0
-"""The share of late checks is judged over this time."""
+"""Time window over which the share of late checks is computed."""
 RECOVERY_SECONDS: Final = 2.5
-"""A node stays degraded for this long after its last such step, because under overload late answers come in waves."""
+"""How long a node stays degraded after its last degraded step. Under overload, late answers come in waves."""
 OVERLOAD_SECONDS: Final = 16.0
-"""The share is also judged over this shorter time, so that a steady overload shows soon."""
+"""A second, shorter window for the share of late checks, so that a sustained overload is detected quickly."""
 DEGRADED_QUIET_SECONDS: Final = 30.0
-"""After this long without a failed check a node is no longer degraded, so that a load balancer tries it again.
+"""Time without a failed check after which a node is no longer degraded, so that a load balancer tries it again.
 
-While a fault lasts, the greylist's probes keep failing in place of the checks that no longer come.
+While the fault persists, the greylist's probes keep failing in place of the checks that no longer arrive.
 """
 
 
@@ -40,25 +39,25 @@ class _Commit(NamedTuple):
 
 
 class _Position(NamedTuple):
-    """The position in the log of a member that is behind."""
+    """The log position of a lagging member."""
 
     last_index: int
     advanced_at: float
-    """This is the time at which the index last rose while the member was behind."""
+    """When the index last advanced while the member was behind."""
 
 
 class LogHistory:
     """Remembers the recent commit indexes, to find the members that stay behind."""
 
     def __init__(self) -> None:
+        # The first item is the newest one that is at least `BEHIND_SECONDS` old, once such an item exists.
         self._commits: deque[_Commit] = deque()
-        """The first of these is the newest one that is `BEHIND_SECONDS` old, once there is such a one."""
         self._behind: dict[str, _Position] = {}
 
     def step(self, now: float, sample: NodeSample) -> dict[str, bool]:
-        """Return the members that lack what was committed `BEHIND_SECONDS` ago.
+        """Return the members that lack entries committed `BEHIND_SECONDS` ago.
 
-        The value for each member is True if it has advanced lately.
+        Each member maps to True if its index has advanced recently.
         """
         commits = self._commits
         commits.append(_Commit(now, sample.commit_index))
@@ -77,15 +76,15 @@ class LogHistory:
 
 
 class DegradedSeries(NamedTuple):
-    """A series of steps in each of which at least half of the checks were answered without the cluster.
+    """A run of steps in each of which at least half of the checks were answered without the cluster.
 
-    A step without any check does not end the series, nor does a short recovery once the series is an alarm.
+    A step with no checks does not end the series. Once the series has become an alarm, neither does a brief recovery.
     """
 
     began: float
     ended: float
     checks: int
-    """This many checks were answered without the cluster in these steps."""
+    """Number of checks answered without the cluster during the series."""
 
     @property
     def seconds(self) -> float:
@@ -107,13 +106,13 @@ class CheckHistory:
     def __init__(self) -> None:
         self._counts = CheckCounts()
         self._series: DegradedSeries | None = None
+        # Whether the cluster decided most checks in the last step that had any.
         self._is_recovering = False
-        """True if the cluster has decided most checks of the last step that had any."""
+        # The steps of the last `LATE_CHECKS_SECONDS`, oldest first.
         self._steps: deque[_CheckStep] = deque()
-        """These are the steps of the last `LATE_CHECKS_SECONDS`, oldest first."""
 
     def step(self, now: float, counts: CheckCounts) -> DegradedSeries | None:
-        """Take the counts of a new sample. Return the current series if it is long and recent enough for an alarm."""
+        """Record a new sample's counts. Return the current series if it is long and recent enough for an alarm."""
         decided = counts.decided - self._counts.decided
         degraded = counts.degraded - self._counts.degraded
         self._counts = counts
@@ -143,7 +142,10 @@ class CheckHistory:
         return max(self._late_share_of(OVERLOAD_SECONDS), self._late_share_of(LATE_CHECKS_SECONDS))
 
     def _late_share_of(self, seconds: float) -> float:
-        """Return that share for the last `seconds`, or 0 unless each quarter has some, since a hiccup is no alarm."""
+        """Return the share of checks in the last `seconds` that were answered without the cluster.
+
+        The result is 0 unless every quarter of the window has such checks, so that a hiccup raises no alarm.
+        """
         now = self._steps[-1].at
         steps = [step for step in self._steps if now - step.at <= seconds]
         late_quarters = set()
@@ -158,7 +160,7 @@ class CheckHistory:
         return degraded / (decided + degraded)
 
     def forget_share(self) -> None:
-        """Have `late_share` forget all steps but the last, because the alarm about a series explains them."""
+        """Reset `late_share` to the last step only, because the `degraded` alarm accounts for the earlier steps."""
         self._steps = deque([self._steps[-1]])
 
     def clear(self) -> None:

@@ -1,4 +1,4 @@
-"""Measures what `conditions` judges: members, links, the log, checks, certificates, the disk and name look-ups."""
+"""Collects the input for `conditions`: members, links, the log, checks, certificates, the disk and DNS lookups."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ from raftcluster.transport.handshake import STATUS
 from raftcluster.transport.mesh import Mesh
 
 JOINING_SECONDS: Final = 600.0
-"""The operator has this long to first start a node that has joined, before it counts as down."""
+"""Grace period for the first start of a newly joined node, after which it counts as down."""
 _OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
-"""A link that is refused for one of these reasons shows that a node of this cluster runs at its other end."""
+"""Reasons for refusing a link which imply that a node of this cluster is running at the other end."""
 
 
 class NodeSampler:
-    """Takes the samples of one node, and never waits for the disk. Any thread but the tick thread may use it."""
+    """Samples one node's state without blocking on the disk. May be used from any thread except the tick thread."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class NodeSampler:
         *,
         has_mail: bool,
     ) -> None:
-        """`troubles` returns the alarms of the node's parts, by their codes."""
+        """Set up the sampler. `troubles` returns the faults that the node's components report, by alarm code."""
         self._host = host
         self._dispatcher = dispatcher
         self._mesh = mesh
@@ -67,19 +67,19 @@ class NodeSampler:
         self._has_mail = has_mail
         self._own_address = own_address
         self._launcher = launcher
+        # Cached, and reread when the cluster's revision changes.
         self._view: ClusterView | None = None
-        """This is the cluster as it was read last. It is read again when its revision changes."""
         self._state_age = StateAge()
         self._log_ends = LogEnds(dispatcher)
         self._generation = 0
+        # Unix time at which the first certificate of `_generation` expires.
         self._expires = 0.0
-        """This is the Unix time at which the first of the certificates of `_generation` expires."""
         self._unresolved: dict[str, str] = {}
 
     def sample(self, deadline: float = 0.0) -> NodeSample:
-        """Return the node's present state. `deadline` limits the wait for the tick thread; 0 means the usual limit.
+        """Return the node's current state. `deadline` is the timeout for the tick thread; 0 selects the default.
 
-        Raises `Unavailable`, or the error of a node that has failed.
+        Raises `Unavailable`, or the node's error if it has failed.
         """
         sample, view = self._host.call(self._read, deadline=deadline or limits.CALL_SECONDS)
         sample = replace(
@@ -93,9 +93,9 @@ class NodeSampler:
         return replace(sample, troubles=with_remedies(sample))
 
     def look_up(self) -> None:
-        """Look up the host names of the peers, and keep the failures for later samples. This waits for name servers.
+        """Resolve the peers' host names, and record the failures for later samples. Blocks on DNS.
 
-        A link that is up would otherwise hide that a name is gone, until the link has to be made again.
+        Otherwise, an established link would hide that a name is gone until the link has to be reestablished.
         """
         members = {}
         for peer in self._mesh.peers.values():
@@ -105,7 +105,7 @@ class NodeSampler:
         self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())
 
     def try_stream(self, peer: str) -> None:
-        """Open a stream to a peer and close it, so that later samples know if that works. This waits for the peer."""
+        """Open and close a stream to `peer`, so that later samples show whether that works. Blocks on the peer."""
         with suppress(RaftclusterError):
             self._mesh.open_stream(peer, STATUS).close()
 
@@ -130,8 +130,8 @@ class NodeSampler:
         voters = replica.journal.voters()
         observers = frozenset(filter(replica.engine.is_observer, view.live()))
         away = [each.node_id for each in view.away(voters)]
-        # A member reports its features as soon as it runs. From then on it has no grace, even without a vote.
-        # One that has had a link has run, too, even if it has stopped before its report.
+        # A member reports its features as soon as it runs, which ends its grace period even if it has no vote. A member
+        # that once had a link has also run, even if it stopped before reporting.
         started = {*voters, *away, *view.reported, *(self._dispatcher.once_linked - replica.guard.linked)}
         names = {
             member: each.name
@@ -184,24 +184,24 @@ class NodeSampler:
         return sample, view
 
     def _standings(self, view: ClusterView, links: Collection[str]) -> dict[str, MemberStanding]:
-        """Return what is known of the members that take no part, by their ids. This runs on the tick thread."""
+        """Return the known states of the non-participating members, by id. Runs on the tick thread."""
         evidence = self._dispatcher.rollback_detector.evidence
         proven = dict.fromkeys(evidence.forked, MemberStanding.FORKED) | dict.fromkeys(
             evidence.excluded, MemberStanding.DAMAGED
         )
         answers = self._membership.standings(view)
-        # The evidence explains why a member has no link. It is outdated if that host has other data by now.
+        # The evidence explains why a member has no link, but is outdated if that host now has different data.
         same_cluster = (MemberStanding.OUTSIDE, MemberStanding.FORKED)
         renewed = {member: each for member, each in answers.items() if each not in same_cluster}
         return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
 
     def _failed_streams(self, observers: Collection[str]) -> dict[str, str]:
-        """Return why new connections to linked peers fail. Arbiters and observers may be behind NAT and accept none."""
+        """Return why new connections to linked peers fail. Skips arbiters and observers, which may be behind NAT."""
         needed = {peer for peer, link in self._mesh.links().items() if not link.hello.get(ARBITER)} - {*observers}
         return {peer: failure for peer, failure in self._mesh.failed_streams().items() if peer in needed}
 
     def _refusals(self, standings: Mapping[str, MemberStanding]) -> dict[str, str]:
-        """Return why members that run have no link, by their ids."""
+        """Return the reasons why running members have no link, by member id."""
         reasons = {peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _OF_MEMBERS}
         if refusal := self._membership.reconciler.refusal:
             reasons |= {peer: str(refusal) for peer, each in standings.items() if each is MemberStanding.OUTSIDE}

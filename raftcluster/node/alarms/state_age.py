@@ -8,19 +8,20 @@ from raftcluster.consensus.replica import Replica
 
 
 class StateAge:
-    """Remembers when the node last had all that was committed by a leader with a quorum. Runs on the tick thread.
+    """Tracks when the node last had everything that a leader with a quorum had committed. Runs on the tick thread.
 
-    Each heartbeat renews that evidence, so it needs no traffic. The replica itself loses it when its role changes.
+    Every heartbeat refreshes this evidence, so it needs no other traffic. The replica itself forgets the evidence when
+    its role changes.
     """
 
     def __init__(self) -> None:
         self._current_at = -math.inf
 
     def measure(self, replica: Replica) -> float:
-        """Return the age in seconds. It is infinite if the node has not been up to date since its start."""
+        """Return the age in seconds, or infinity if the node has not been up to date since it started."""
         staleness = replica.queries.staleness()
         if replica.engine.is_leader and self._current_at > -math.inf:
-            # A busy leader may have entries to apply at each look. `LogHistory` finds it if they wait for long.
+            # A busy leader may have unapplied entries at every sample. `LogHistory` detects if they wait too long.
             staleness = replica.guard.staleness()
         now = replica.ports.now()
         self._current_at = max(self._current_at, now - staleness)

@@ -2,17 +2,17 @@
 
 Alarms matter most when the log cannot be written, so members exchange *reports* over their links instead:
 
-1. A report has the alarms that its sender has found. It is passed on to peers that do not hear the sender.
-2. A member without a report for `DOWN_SECONDS` is down, unless it has a link. The alarms about it stay as they are
-   until it returns.
-3. Each report names the *announcer*, which is one of the members that are up and have finished joining. One with an
-   alarm command is preferred, then one that can write to its disk, then one that is no observer, then the lowest id.
-4. A node announces only while all members that are up name it and have its ledger. So it knows what its predecessor has
-   announced.
+1. A report lists the alarms that its sender has detected. It is relayed to peers that do not hear from the sender.
+2. A member that sends no report for `DOWN_SECONDS` is down, unless it has a link. The alarms about it are frozen until
+   it returns.
+3. Each report names the *announcer*, which is one of the members that are up and have finished joining. The criteria,
+   in order, are: having an alarm command, being able to write to disk, not being an observer, and the lowest id.
+4. A node announces only while all members that are up name it as the announcer and have the same ledger. This ensures
+   that it knows what its predecessor announced.
 
-Each side of a partition has its own announcer, because neither can know that the other one runs.
+Each side of a partition has its own announcer, because neither can know that the other is running.
 
-This module does no input or output, and reads no clock.
+This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations
@@ -32,26 +32,26 @@ from raftcluster.node.alarms.observers import join_observers
 from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 
 ALARM_STALL_SECONDS: Final = 3.0
-"""A longer gap between two samples means that this node has stood still."""
+"""A gap between two samples that is longer than this means that this node was stalled."""
 ALARM_STALL_COUNTS_SECONDS: Final = 0.5
-"""A write that outlasts such a gap is taken to have waited this long in it, since the node has run at its end."""
+"""How much of a stall counts as waiting time for a write that spans it, since the node was running at its end."""
 LATE_CHECKS_SHARE: Final = 0.1
-"""This share of late checks raises an alarm. A change of the leader costs less."""
+"""Share of late checks that raises an alarm. A leader change stays below it."""
 
 
 class _Report(NamedTuple):
-    """What one member tells the others about itself. The fields travel in this order."""
+    """What one member tells the others about itself. The field order is part of the wire format."""
 
     alarms: list[list[str]]
-    """These are the alarms that the sender has found, each as the fields of a `ClusterAlarm`."""
+    """The alarms that the sender has detected, each as the fields of a `ClusterAlarm`."""
     links: list[str]
-    """The reports of these peers reach the sender over their own link."""
+    """The peers whose reports reach the sender over a direct link."""
     has_command: bool
-    """This is true if the sender has an alarm command."""
+    """Whether the sender has an alarm command."""
     announcer: str
-    """This is the member that the sender has chosen to announce. It is empty while the sender is joining."""
+    """The sender's choice of announcer. Empty while the sender is joining."""
     digest: int
-    """This is the digest of the sender's ledger."""
+    """The digest of the sender's ledger."""
 
     @property
     def is_full(self) -> bool:
@@ -59,68 +59,68 @@ class _Report(NamedTuple):
         return any(code == "storage" for code, *_ in self.alarms)
 
     def has_alarm(self, key: Key) -> bool:
-        """Return True if the sender has found the alarm with this key."""
+        """Return True if the sender has detected the alarm with this key."""
         return any((code, subject) == key for code, subject, *_ in self.alarms)
 
 
 class AlarmTracker:
-    """Joins a node's own findings with the reports of its peers.
+    """Merges a node's own findings with the reports of its peers.
 
-    Times are seconds of a monotonic clock. One thread calls the methods, but any thread may read `alarms`, `shown`,
-    `own`, `reached` and `full`.
+    Times are in seconds on a monotonic clock. Only one thread calls the methods, but any thread may read `alarms`,
+    `shown`, `own`, `reached` and `full`.
     """
 
     def __init__(self, me: str, name: str, now: float, has_command: bool, stored: Iterable[AlarmChange] = ()) -> None:
-        """`me` and `name` are this node's id and name. `stored` is the ledger of the node's last run."""
+        """Start from `stored`, the ledger of the node's last run. `me` and `name` are this node's id and name."""
         self._me = me
         self._started = now
         self._now = now
+        # Upper bound on how long the pending write has waited while the node was running.
         self._longest_wait = 0.0
-        """The write that is under way can have waited for this long while the node was running."""
         self.ledger = AlarmLedger()
         self.ledger.merge(stored)
         self.alarms = self.ledger.raised()
-        """These are the present alarms of all members."""
+        """The active alarms of all members."""
         self.shown = self.alarms
-        """These are the same alarms for this node's operator: those of all other observers are joined."""
+        """`alarms` as shown to this node's operator, with the alarms of all other observers aggregated."""
         self.own: list[ClusterAlarm] = []
-        """These are the alarms that this node has found itself, likewise."""
+        """The alarms that this node detected itself, aggregated in the same way as `shown`."""
         self.reached: set[str] = set()
-        """A linked peer hears these members, so they run even if this node has no link to them."""
+        """Members that a linked peer hears from. They are running even if this node has no link to them."""
         self.full: list[str] = []
-        """These members cannot write, because their disks are full or hang."""
+        """Members that cannot write because their disks are full or hung."""
         self.report = _Report(alarms=[], links=[], has_command=has_command, announcer="", digest=self.ledger.digest)
-        """This is the node's own report."""
+        """This node's own report."""
+        # The newest report of each peer.
         self._reports: dict[str, _Report] = {}
-        """Maps each peer to its newest report."""
+        # Time of each peer's last sign of life, or since when one has been expected.
         self._heard: dict[str, float] = {}
-        """Maps each peer to the time of its last sign of life, or to the time since which one is awaited."""
+        # When each peer's last message arrived over its direct link.
         self._direct: dict[str, float] = {}
-        """Maps each peer to the time at which its last message arrived over its own link."""
+        # Time of the last step at which each peer had a link.
         self._linked: dict[str, float] = {}
-        """Maps each peer to the time of the last step at which it had a link."""
+        # For peers that were down within `DOWN_SECONDS`, the time of the last step at which they were.
         self._down: dict[str, float] = {}
-        """Maps each peer that was down within `DOWN_SECONDS` to the time of the last step at which it was."""
+        # Recent times at which each peer's link was lost.
         self._losses: dict[str, list[float]] = {}
-        """Maps each peer to the recent times at which its link was lost."""
         self._log = LogHistory()
         self._checks = CheckHistory()
-        # The stored alarms about this node last for a moment, because its parts must first find their troubles again.
+        # Keep the stored alarms about this node for a moment, until its components detect their faults again.
         mine = [each for each in self.alarms.values() if each.subject == name and each.code != "member-down"]
+        # Debounces the alarms that go into this node's report.
         self._reported = Debouncer(mine, until=now + limits.ALARM_HOLD_SECONDS)
-        """Delays the alarms that go into this node's report."""
+        # Debounces the alarms that every node derives for itself: members that are down, and a lost quorum.
         self._derived = Debouncer()
-        """Delays the alarms that every node derives for itself: members that are down, and a lost quorum."""
 
     def has_outage(self, sample: NodeSample) -> bool:
-        """Return True if this node can make no changes, which explains why its jobs fail."""
+        """Return True if this node cannot make changes, which explains why its jobs fail."""
         if sample.state_age > BEHIND_SECONDS or "storage" in sample.troubles or self._me in self.full:
             return True
         # A voter with a full disk still answers heartbeats, so the state stays fresh although nothing is committed.
         return bool(self.full) and conditions.spare_voters(sample, {*self.full, *sample.unlinked - self.reached}) < 0
 
     def receive(self, now: float, message: Mapping[str, Any]) -> None:
-        """Take a peer's message, which has arrived at `now` and has passed `messages.check`."""
+        """Process a peer's message, which arrived at `now` and has passed `messages.check`."""
         for member, *_ in message["reports"][:1]:  # The first report is the sender's own.
             self._direct[member] = now
         for member, age, *fields in message["reports"]:
@@ -133,10 +133,10 @@ class AlarmTracker:
             self.ledger.merge(map(AlarmChange.from_value, message["ledger"]))
 
     def message(self, peer: str) -> dict[str, Any]:
-        """Return the message for a linked peer.
+        """Return the message to send to a linked peer.
 
-        It has this node's report, the reports of the members that the peer does not hear, and the ledger if the peer's
-        differs. Each report is preceded by its member and its age in seconds.
+        It contains this node's report, the reports of the members that the peer does not hear from, and the ledger if
+        it differs from the peer's. Each report is prefixed with its member's id and its age in seconds.
         """
         theirs = self._reports.get(peer)
         reports = [[self._me, 0.0, *self.report]]
@@ -155,11 +155,11 @@ class AlarmTracker:
         self._now = now
         sample = self._without_own_pause(sample, before)
 
-        # Sort the peers by their signs of life.
+        # Classify the peers by their signs of life.
         peers = sample.names.keys() - {self._me}
         unheard = self._find_unheard(sample, peers, before)
         self._note_links(sample, before)
-        # A dead member's link ends before its reports are overdue. So a link after that time shows that it runs.
+        # A dead member's link drops before its reports are overdue, so a link after that time shows it is alive.
         slow = {each for each in unheard if self._was_linked(each, self._heard[each] + limits.DOWN_SECONDS)}
         down = unheard - slow
         lately_down = {each: at for each, at in self._down.items() if now - at < limits.DOWN_SECONDS}
@@ -173,7 +173,7 @@ class AlarmTracker:
 
         # Find the alarms for this node's own report.
         found = list(conditions.of_node(sample, self.alarms))
-        # Observers do not need each other, so a fault of a link between two of them is no alarm.
+        # Observers do not need each other, so a faulty link between two of them raises no alarm.
         needed = peers - set(sample.observers) if self._me in sample.observers else peers
         for peer in sorted(needed - unheard):
             losses = self._count_losses(sample, peer, before)
@@ -187,13 +187,13 @@ class AlarmTracker:
         self.report = self.report._replace(alarms=[list(each) for each in reported], links=heard)
         reports[self._me] = self.report
 
-        # Every node derives these alarms for itself. If they were passed on, they would be stale after a partition.
+        # Every node derives these alarms for itself. If they were relayed, they would be stale after a partition.
         derived = self._derived.step(now, conditions.of_quorum(sample, down, full), self.alarms)
         observers = {name for member, name in sample.all_names.items() if member in sample.observers}
         other_observers = observers - {sample.name}
         self.own = list(join_observers(reported + derived, other_observers).values())
 
-        # Join the alarms of all members.
+        # Merge the alarms of all members.
         overdue_reports = [self._reports[each] for each in sorted(slow & self._reports.keys())]
         known_reports = [*overdue_reports, *reports.values()]
         everywhere = [ClusterAlarm(*row) for report in known_reports for row in report.alarms] + derived
@@ -214,17 +214,17 @@ class AlarmTracker:
         return self._announce(join_observers(self.alarms.values(), observers))
 
     def lately_linked(self) -> set[str]:
-        """Return the peers that have had a link within about `DOWN_SECONDS`. Any thread may call this."""
+        """Return the peers that had a link within roughly the last `DOWN_SECONDS`. Thread-safe."""
         return set(self._linked)
 
     def _without_own_pause(self, sample: NodeSample, before: float) -> NodeSample:
-        """Return the sample, in which a write has waited only for as long as this node has been running.
+        """Return the sample with `disk_wait` limited to the time for which this node was actually running.
 
-        A process that is paused during a write cannot tell when the disk has answered.
+        A process that is paused during a write cannot tell when the disk responded.
         """
         gap = self._now - before
         if gap > ALARM_STALL_SECONDS:
-            # The last sample has seen the write wait, if it began before the gap.
+            # If the write started before the gap, the previous sample already saw it waiting.
             seen_before = max(0.0, sample.disk_wait - gap)
             self._longest_wait = min(self._longest_wait, seen_before) + ALARM_STALL_COUNTS_SECONDS
         else:
@@ -234,23 +234,23 @@ class AlarmTracker:
         return replace(sample, disk_wait=min(sample.disk_wait, self._longest_wait))
 
     def _note_links(self, sample: NodeSample, before: float) -> None:
-        """Note the present links, and forget old links and messages. `before` is the time of the last step."""
+        """Record the current links, and expire old links and messages. `before` is the time of the last step."""
         fresh = {each: at for each, at in self._direct.items() if self._now - at < ALARM_STALL_SECONDS}
         self._direct = fresh | dict.fromkeys(sample.older, self._now)
         recent = {each: at for each, at in self._linked.items() if before - at < limits.DOWN_SECONDS}
         self._linked = recent | dict.fromkeys(sample.links, self._now)
 
     def _was_linked(self, peer: str, since: float) -> bool:
-        """Return True if the peer has lately had a link, at or after the time `since`.
+        """Return True if the peer recently had a link, at or after time `since`.
 
-        The link need not be up now, because one that drops large packets keeps ending.
+        The link need not be up now, because a link that drops large packets keeps disconnecting.
         """
         return peer in self._linked and self._linked[peer] >= since
 
     def _find_progress(
         self, sample: NodeSample, reports: Mapping[str, _Report], down: set[str], full: list[str]
     ) -> Iterator[AlarmCondition]:
-        """Yield the conditions of the log, the leader and the checks, unless a lost quorum or a disk explains them."""
+        """Yield conditions about the log, the leader and checks, unless a lost quorum or a bad disk explains them."""
         behind = self._log.step(self._now, sample)
         series = self._checks.step(self._now, sample.checks)
         lost = {*down, *full}
@@ -282,7 +282,7 @@ class AlarmTracker:
             yield conditions.of_late_checks(sample, share)
 
     def _should_report_lag(self, sample: NodeSample, reports: Mapping[str, _Report], peer: str) -> bool:
-        """Return True if the peer has lately had a link, and does not report its lag itself."""
+        """Return True if the peer recently had a link and does not report its own lag."""
         key = ("catching-up", sample.all_names[peer])
         reports_it_itself = peer in reports and reports[peer].has_alarm(key)
         return peer in self._linked and not reports_it_itself
@@ -294,7 +294,7 @@ class AlarmTracker:
         self._heard = {each: now if each in sample.older else self._heard.get(each, now) for each in peers}
         reporting = peers - set(sample.older)
         self._reports = {each: self._reports[each] for each in self._reports.keys() & reporting}
-        if now - before > ALARM_STALL_SECONDS:  # A node that has stood still cannot judge the others' silence.
+        if now - before > ALARM_STALL_SECONDS:  # A stalled node cannot tell whether its peers were silent.
             self._heard |= {each: now for each, at in self._heard.items() if before - at < limits.DOWN_SECONDS}
             self._reported.restart_waits()
             self._derived.restart_waits()
@@ -303,26 +303,26 @@ class AlarmTracker:
         return unheard
 
     def _count_losses(self, sample: NodeSample, peer: str, before: float) -> int:
-        """Note if the link to `peer` was lost since the step at `before`. Return the number of its recent losses."""
+        """Record any loss of the link to `peer` since the step at `before`, and return its recent loss count."""
         losses = [at for at in self._losses[peer] if self._now - at < limits.LINK_LOSS_SECONDS]
         self._losses[peer] = losses
         was_peer_down = ("member-down", sample.names[peer]) in self.alarms
         was_this_node_down = ("member-down", sample.name) in self.ledger.raised()
         if was_peer_down or was_this_node_down:
-            losses.clear()  # That loss is an alarm of its own.
+            losses.clear()  # The `member-down` alarm already covers this loss.
         elif self._linked.get(peer) == before and peer not in sample.links:
             losses.append(self._now)
         return len(losses)
 
     def _undecided(self, sample: NodeSample, silent: set[str], awaited: set[str]) -> dict[Key, ClusterAlarm]:
-        """Return the alarms whose end this node cannot see at present.
+        """Return the alarms for which this node cannot currently tell whether they have cleared.
 
-        `silent` are the peers without a report. Those among them that do not count as down yet, as just after this
-        node's start, are `awaited`.
+        `silent` are the peers without a report. `awaited` are those among them that do not count as down yet, for
+        example just after this node started.
         """
         silent_names = {sample.names[each] for each in silent}
         is_joining = not sample.names
-        # An alarm about the whole cluster has no subject, so its code tells whose reports it depends on.
+        # A cluster-wide alarm has no subject, so its code determines whose reports it depends on.
         absent = (silent & sample.unlinked) - self.reached
         may_lack_quorum = bool(awaited) and conditions.spare_voters(sample, {*absent, *self.full}) < 0
         awaits_observer = not awaited.isdisjoint(sample.observers)
@@ -338,12 +338,12 @@ class AlarmTracker:
         return undecided
 
     def _announce(self, alarms: Mapping[Key, ClusterAlarm]) -> list[AlarmChange]:
-        """Enter in the ledger what has ended or begun, given the present `alarms`, and return these changes."""
+        """Update the ledger to match the active `alarms`, and return the resulting changes."""
         raised = self.ledger.raised()
         ended = [each for key, each in raised.items() if key not in alarms and not self._derived.is_present(key)]
         begun = [each for key, each in alarms.items() if key not in raised]
         if self._now - self._started < limits.DOWN_SECONDS:
-            begun = []  # The node has just started, and its stored alarms may have ended while it was down.
+            begun = []  # The node just started, and its stored alarms may have cleared while it was down.
         room = limits.ALARMS - len(raised)
         changes = [self.ledger.add(each, is_raised=False) for each in ended]
         changes += [self.ledger.add(each, is_raised=True) for each in begun[:room]]
@@ -351,7 +351,7 @@ class AlarmTracker:
 
 
 def _choose_announcer(reports: Mapping[str, _Report], observers: Collection[str]) -> str:
-    """Return the member that should announce, by rule 3 at the head of this module."""
+    """Return the member that should announce, according to rule 3 in the module docstring."""
 
     def rank(member: str) -> tuple[bool, bool, bool, str]:
         report = reports[member]
