@@ -1,9 +1,11 @@
-"""The sockets and the web server by which other processes reach a node. They know no feature of an extension.
+"""The sockets and the web server through which other processes reach a node.
 
-Begin with `service`, which starts them. A call goes from `admin` (for administrators) or `worker` through
-`raftcluster.calls` to the socket. There `client_connection` reads it, and `call_server` executes it.
-It may first wait in a `call_queue`, or be answered from the `config_cache`.
+They are independent of any extension's features. Start reading at `service`, which starts them. A call travels from
+`admin` (for administrators) or `worker` through `raftcluster.calls` to the socket, where `client_connection` reads it
+and `call_server` executes it. It may first wait in a `call_queue`, or be answered from the `config_cache`.
 
-1. The event loops never wait: commands are submitted, and everything that may wait runs on a thread.
-2. A client cannot make the node keep more than a bounded amount for it, nor delay another one.
+Two rules apply throughout:
+
+1. The event loops never block: commands are submitted asynchronously, and anything that may block runs on a thread.
+2. A client can neither make the node buffer an unbounded amount of data for it, nor delay another client.
 """

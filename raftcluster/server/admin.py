@@ -1,4 +1,4 @@
-"""The calls of the core that only administrators make, and the client of the control socket that makes them."""
+"""The core's calls that only administrators may make, and the control socket client that makes them."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ HOUR: Final = 3600.0
 CALLS: Final = CallTable()
 
 
-# ---- What the node executes, where one of its methods is not enough
+# ---- Server-side implementations of the calls that need more than a single node method
 
 
 class StatusWatch:
-    """An endless stream of `status()`, one every `every` seconds."""
+    """An endless stream of `status()` results, one every `every` seconds."""
 
     def __init__(self, status: Callable[[], Value], every: float) -> None:
         self._status = status
@@ -64,7 +64,7 @@ class StatusWatch:
         return self._status()
 
     def close(self) -> None:
-        """End the stream. Any thread may call this, even while the stream waits, and more than once."""
+        """End the stream. Idempotent, and may be called from any thread, even while the stream is waiting."""
         self._closed.set()
 
 
@@ -103,14 +103,14 @@ class RemoteMembers(ApiPart):
 
     @CALLS.declared("members.features", right="read")
     def features(self) -> builtins.list[FeatureDict]:
-        """Return the features of the members' programs.
+        """Return the features of the members' applications.
 
-        Each has its `name`, whether it is `enabled`, and in `missing` the members that do not support it.
+        Each feature has its `name`, whether it is `enabled`, and the members that do not support it in `missing`.
         """
 
     @CALLS.declared("members.list", right="read")
     def list(self, *, removed: bool = False) -> builtins.list[MemberDict]:
-        """Return the members in the order of their names; with `removed`, also the former ones."""
+        """Return the members sorted by name. With `removed`, include former members."""
 
     @CALLS.declared("members.get", right="read")
     def get(self, name: str) -> MemberDict:
@@ -132,11 +132,11 @@ class RemoteMembers(ApiPart):
 
         Args:
             name: The name under which the host may join, once.
-            ttl_s: The seconds for which the invitation is valid.
-            addresses: The members' firewalls admit these meanwhile. By default they are those to which the name
-                resolves.
+            ttl_s: How long the invitation is valid, in seconds.
+            addresses: The addresses that the members' firewalls admit while the invitation is valid. Defaults to the
+                addresses to which `name` resolves.
             observer: If true, the host joins as an observer, which has all data and never votes.
-            reason, author: These are kept in the audit trail.
+            reason, author: Recorded in the audit trail.
 
         Returns:
             The `name`, the secret `token`, and the `host` and `port` at which to join.
@@ -163,7 +163,7 @@ class RemoteMembers(ApiPart):
         reason: str = "",
         author: str = "",
     ) -> IssuedInvitationDict:
-        """Remove the member `old` and invite the host `new`. `force` is as for `remove`, the rest as for `invite`."""
+        """Remove the member `old` and invite the host `new`. See `remove` for `force`, and `invite` for the rest."""
 
     @CALLS.declared("members.move")
     @draws_one_id
@@ -178,12 +178,12 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.rename")
     @draws_one_id
     def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> MemberDict:
-        """Give a member another name, and return its record."""
+        """Rename a member, and return its record."""
 
     @CALLS.declared("members.prefer", right="change")
     @draws_one_id
     def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> builtins.list[str]:
-        """Name the members that should lead, or none with an empty list. Return their sorted names."""
+        """Set the members that are preferred as the leader, and return their sorted names. An empty list sets none."""
 
     @CALLS.declared("members.preferred", right="read")
     def preferred(self) -> builtins.list[str]:
@@ -197,7 +197,7 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.rename_product")
     @draws_one_id
     def rename_product(self, product: str, *, reason: str = "", author: str = "") -> None:
-        """Give the cluster's product another name. Then restart the nodes one by one with it."""
+        """Rename the cluster's product. Afterwards, restart the nodes one at a time under the new name."""
 
 
 class RemoteBackups(ApiPart):
@@ -207,18 +207,18 @@ class RemoteBackups(ApiPart):
     def schedule(
         self, folder: str, *, every: float | str = 24 * HOUR, keep: int = 7, with_mail: bool = False
     ) -> BackupScheduleDict:
-        """Have the node write backups regularly.
+        """Schedule regular backups on the node.
 
         Args:
-            folder: The absolute path of the folder for the files.
-            every: The seconds from one backup to the next.
-            keep: The number of the newest files that are kept.
+            folder: The absolute path of the folder for the backup files.
+            every: The interval between backups, in seconds.
+            keep: How many of the newest files to keep.
             with_mail: Include the held messages.
         """
 
     @CALLS.declared("backups.cancel")
     def cancel(self) -> None:
-        """End the schedule. The files stay."""
+        """Cancel the backup schedule. Existing backup files are kept."""
 
     @CALLS.declared("backups.status", right="read")
     def status(self) -> BackupScheduleDict:
@@ -235,7 +235,7 @@ class RemoteTokens(ApiPart):
     @CALLS.declared("tokens.revoke")
     @draws_one_id
     def revoke(self, token_id: str, *, reason: str = "", author: str = "") -> None:
-        """Make a token invalid."""
+        """Revoke a token, so that it can no longer be used to join."""
 
 
 class RemoteCerts(ApiPart):
@@ -248,29 +248,29 @@ class RemoteCerts(ApiPart):
     @CALLS.declared("certs.rotate")
     @draws_one_id
     def rotate(self, *, exclude: Sequence[str] = (), reason: str = "", author: str = "") -> int:
-        """Begin a new generation, without the members `exclude`. Returns its number at once."""
+        """Start a new generation of certificates without the members in `exclude`. Return its number immediately."""
 
     @CALLS.declared("certs.abort")
     @draws_one_id
     def abort(self, *, reason: str = "", author: str = "") -> int:
-        """Abort the generation in preparation, unless it is minted. Returns its number."""
+        """Abort the generation that is in preparation, unless it is already minted. Return its number."""
 
     @CALLS.declared("certs.wait")
     def wait(self, number: int, *, seconds: float = 60.0) -> None:
-        """Return when this generation is active. Raises if it was aborted."""
+        """Wait until generation `number` is active. Raises an error if it was aborted."""
 
     @CALLS.declared("certs.progress", right="read")
     def progress(self, number: int) -> str:
-        """Return the progress of this generation, in one line."""
+        """Return the progress of generation `number` as one line of text."""
 
     @CALLS.declared("certs.verify")
     def verify(self) -> CertificateReportDict:
-        """Check the node's certificate files; `problems` lists the faults."""
+        """Check the node's certificate files, and return a report whose `problems` lists any faults."""
 
     @CALLS.declared("certs.export")
     @draws_one_id
     def export(self, request: bytes, *, observer: bool = False, reason: str = "", author: str = "") -> dict[str, Value]:
-        """Admit the host with this request file, as a voter or an observer. Returns the bundle for it."""
+        """Admit the host that created the request file, as a voter or an observer. Return its bundle."""
 
 
 class RemoteTeardown(ApiPart):
@@ -286,7 +286,7 @@ class RemoteTeardown(ApiPart):
 
 
 class CoreClient(NodeApi):
-    """The part of `Client` that every cluster has. Each call has a connection of its own."""
+    """The part of `Client` that works with every cluster. Each call uses its own connection."""
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
         super().__init__(path, timeout)
@@ -300,7 +300,7 @@ class CoreClient(NodeApi):
 
     @CALLS.declared("audit", right="change")
     def audit(self, limit: int = 100) -> list[AuditedDict]:
-        """Return the newest changes that operators and programs have made: see `Node.audit`."""
+        """Return the latest changes made by operators and applications. See `Node.audit`."""
 
     @CALLS.declared("transfer", right="change")
     @draws_one_id
@@ -308,8 +308,8 @@ class CoreClient(NodeApi):
         """Make another member the leader.
 
         Args:
-            node: The member's name or id. By default it is the voter whose log is most advanced.
-            reason, author: These are kept in the audit trail.
+            node: The member's name or id. Defaults to the voter whose log is most advanced.
+            reason, author: Recorded in the audit trail.
 
         Returns:
             The id of the new leader.
@@ -320,66 +320,66 @@ class CoreClient(NodeApi):
     def destroy(
         self, confirm: str, *, every_node: bool = False, keep_software: bool = False, reason: str = "", author: str = ""
     ) -> str:
-        """Begin to destroy the cluster, whose name is `confirm`. Return the id of the event that every node records."""
+        """Start destroying the cluster named `confirm`. Return the id of the event that every node records."""
 
     @CALLS.declared("bury")
     def bury(self, tombstone: bytes) -> str:
-        """Remove the node, since the tombstone proves that its cluster was destroyed. Returns the event's id."""
+        """Tear the node down, given a tombstone that proves that its cluster was destroyed. Return the event's id."""
 
     @CALLS.declared("web.token", web_tokens.issue)
     @draws_one_id
     def web_token(
         self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
     ) -> WebTokenDict:
-        """Issue a token for this node's web server. By default it opens the status page and the metrics.
+        """Issue a token for this node's web server. By default, it grants access to the status page and the metrics.
 
         Args:
-            metrics: Make a token that opens only `/metrics`.
-            desk: Make a token that opens only the help desk, at every member. This name becomes the author of its
-                holder's changes.
-            lifetime: The seconds for which the token is valid. By default that is 12 hours, and for metrics for ever.
-            author: Who issues a token for the help desk, for the audit trail.
+            metrics: Issue a token that grants access only to `/metrics`.
+            desk: Issue a token that grants access only to the help desk, on every member. The given name is recorded as
+                the author of the holder's changes.
+            lifetime: How long the token is valid, in seconds. Defaults to 12 hours, or no expiry for a metrics token.
+            author: Who issued a help desk token, for the audit trail.
 
         Returns:
-            The secret `token`, and when it `expires`, in seconds since the epoch. That is None if it never does.
-            A token for the help desk also has an `id`. Without a quorum it has none, and only this node accepts it.
+            The secret `token`, and when it `expires`, in seconds since the epoch or None for never. A help desk token
+            also has an `id`. If it was issued without a quorum, it has no `id` and only this node accepts it.
 
         Raises:
-            Rejected: An argument is wrong, or `desk` is given in a cluster without mail.
+            Rejected: An argument is invalid, or `desk` is given in a cluster without mail.
         """
 
     @CALLS.declared("web.revoke", web_tokens.revoke)
     @draws_one_id
     def revoke_web_tokens(self, *, author: str = "") -> RevokedLinksDict:
-        """Invalidate all tokens that open this node's web server. So the help desk's links end at all members.
+        """Revoke all tokens for this node's web server. This also withdraws the help desk links on all members.
 
         Args:
-            author: Who withdraws the links, for the audit trail.
+            author: Who withdrew the links, for the audit trail.
 
         Returns:
-            The number of withdrawn `links`. Without a quorum that is None: this node refuses them from now on, but the
-            other members accept them until the call is repeated with a quorum.
+            The number of withdrawn `links`, or None without a quorum. In that case this node refuses the links
+            immediately, but the other members accept them until the call is retried with a quorum.
         """
 
     @CALLS.declared("web.links", links.listed, right="change")
     def desk_links(self) -> list[DeskLinkDict]:
-        """Return the valid links to the help desk, oldest first and without their secrets.
+        """Return the valid help desk links, oldest first and without their secrets.
 
-        Each has its `id`, the holder's `name`, its `author`, the time at which it was `issued` in milliseconds since
-        the epoch, and the time at which it `expires` in seconds.
+        Each link has its `id`, the holder's `name`, its `author`, the time at which it was `issued` in milliseconds
+        since the epoch, and the time at which it `expires` in seconds.
         """
 
     @CALLS.declared("web.withdraw", links.withdraw, right="change")
     @draws_one_id
     def withdraw_desk_link(self, link: str, *, reason: str = "", author: str = "") -> DeskLinkDict:
-        """End one link to the help desk at all members.
+        """Withdraw one help desk link on all members.
 
         Args:
             link: The id of the link.
-            reason, author: These are kept in the audit trail.
+            reason, author: Recorded in the audit trail.
 
         Returns:
-            The link, as `desk_links` has listed it.
+            The link, as `desk_links` listed it.
 
         Raises:
             Rejected: No valid link has this id.
@@ -402,20 +402,20 @@ class CoreClient(NodeApi):
         with_mail: bool = False,
         progress: Callable[[str], None] = lambda text: None,
     ) -> dict[str, Value]:
-        """Write the state of the cluster to a file, and verify that: see `Node.backup`.
+        """Write the state of the cluster to a file, and verify the file. See `Node.backup`.
 
         Args:
-            path: The new file. This process writes it, not the node.
+            path: The file to create. It is written by this process, not by the node.
             local: Write the state that the node has applied, which needs no quorum.
             with_mail: Include the held messages.
-            progress: This is called with a line of text at each step.
+            progress: Called with a line of text at each step.
 
         Returns:
-            The summary of the file.
+            A summary of the file.
 
         Raises:
-            Unavailable: The node has disconnected meanwhile. No file is left.
-            BackupIncomplete: No intact copy of some held messages could be had. The file is written without them.
+            Unavailable: The node disconnected during the backup. No file is left behind.
+            BackupIncomplete: No intact copy of some held messages was available. The file is written without them.
         """
         try:
             return asdict(save_and_verify(path, self.stream("backup", local=local, with_mail=with_mail), progress))
@@ -427,11 +427,11 @@ class CoreClient(NodeApi):
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None
     ) -> dict[str, Value]:
-        """Compare the tables of all members: see `Node.verify`.
+        """Compare the tables of all members. See `Node.verify`.
 
         Args:
-            deadline: The seconds that the comparison may take.
-            progress: This is called with a line of text at each step.
+            deadline: The timeout for the comparison, in seconds.
+            progress: Called with a line of text at each step.
 
         Returns:
             The fields of the report, with its `verdict` and `error`.
@@ -447,15 +447,15 @@ class CoreClient(NodeApi):
         return report  # type: ignore[no-any-return]
 
     def connection(self) -> NodeConnection:
-        """Return a new connection, so that a client that exits ends its call."""
+        """Return a new connection for each call, so that the call ends when the client exits."""
         return NodeConnection(choose_socket(self._socket_path), reconnects=False)
 
     def release(self, connection: NodeConnection) -> None:
-        """Close the connection of a call that has ended."""
+        """Close the connection of a finished call."""
         connection.drop()
 
     def patience(self, seconds: float | None = None) -> float:
-        """Return the time of the whole call, since the connection fails at once if there is no node."""
+        """Return the timeout of the whole call, since connecting fails immediately if no node is running."""
         return ANSWER_SECONDS if seconds is None else seconds
 
 

@@ -1,4 +1,4 @@
-"""The calls of the core that both workers and administrators make. Those for administrators only are in `admin`."""
+"""The core's calls for both workers and administrators. The calls for administrators only are in `admin`."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ T = TypeVar("T")
 
 CALLS: Final = CallTable()
 SHARED_TABLES: Final = (CALLS, config.CALLS, leases.CALLS, notifications.CALLS)
-"""The tables of this module and of the parts of the core that it offers."""
+"""The call tables of this module and of the core components that it exposes."""
 
 QUERY_READS: Final = 16_384
-"""One query of a worker may make this many reads, during which the tick thread does nothing else.
+"""Maximum number of reads in one worker query. The tick thread does nothing else while it executes them.
 
-A worker repeats all earlier reads with each further one, so it takes many minutes to get near this number.
+A worker repeats all earlier reads with each additional one, so it takes many minutes to approach this limit.
 """
 _PRIVATE_MACHINES: Final = ("cluster", "config", "notifications")
-"""Other processes reach these state machines of the core only through their calls. Workers drive leases themselves."""
+"""Core state machines that other processes reach only through dedicated calls. Workers drive leases directly."""
 
 
 def _is_private(node: Any, machine: str) -> bool:
@@ -53,7 +53,7 @@ def _is_private(node: Any, machine: str) -> bool:
 def _propose(
     node: Any, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS, caller: bytes | None = None
 ) -> Value:
-    """Return `Node.submit` with all arguments but the server's callback and the request id."""
+    """Return `Node.submit` with all arguments bound except the server's callback and the request id."""
     if _is_private(node, machine):
         raise Rejected(f"{machine} takes no commands of workers", subject=machine, remedy="use its methods")
     if caller is not None and (proposer := node.objects.proposer(machine, caller)):
@@ -81,7 +81,7 @@ async def _arows(node: Any, *, machine: str, reads: Sequence[Sequence[Value]], *
 
 @contextmanager
 def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Iterator[Callable[[ReadTables, int], Value]]:
-    """Yield the function that makes a client's reads. Raises `Rejected` for reads that are not allowed or possible."""
+    """Yield a function that executes a client's reads. Raises `Rejected` for forbidden or invalid reads."""
     if _is_private(node, machine):
         raise Rejected(f"the tables of {machine} are not read by workers", subject=machine, remedy="use its methods")
 
@@ -93,7 +93,7 @@ def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Itera
         for each in reads:
             rows.append(found := _row(tables, *each))
             size += _least_packed_size(found)
-            if size > limits.FRAME_BYTES:  # The answer could not be sent, so the tick thread need not go on.
+            if size > limits.FRAME_BYTES:  # The answer could not be sent, so stop using the tick thread.
                 text = f"{size} bytes or more, a frame has at most {limits.FRAME_BYTES}"
                 raise FrameError(text, subject="frame", remedy="ask for less at once, or in the node's own process")
         return [now, rows]
@@ -115,7 +115,7 @@ def _row(tables: ReadTables, table: str, key: bytes, *scan: Value) -> Value:
 
 
 def rows_asked(arguments: Value) -> int:
-    """Return the most rows that a client's "query" may read. Malformed arguments count as none."""
+    """Return the maximum number of rows that a client's "query" may read, or 0 for malformed arguments."""
     match arguments:
         case {"reads": list(reads)} if len(reads) <= QUERY_READS:
             return sum(map(_rows_of_read, reads))
@@ -130,14 +130,14 @@ def _rows_of_read(read: Value) -> int:
 
 
 def _least_packed_size(found: Value) -> int:
-    """Return a lower bound for the size of a result of `_row` in an answer."""
+    """Return a lower bound on the packed size of a result of `_row`."""
     if found is None or isinstance(found, bytes):
         return len(found or b"")
     return sum(len(key) + len(row) + 5 for key, row in found)  # A pair has three headers.
 
 
 def _changes(node: Any, *, machine: str) -> AsyncIteration[bool]:
-    """Announce the changes of the leases or of an object to the `RemoteLines` of a worker."""
+    """Stream change notifications for the leases or an object to a worker's `RemoteLines`."""
     lines: Lines = node.lease.lines if machine == lease.NAME else node.objects.lines(machine)
     return lines.awatch()
 
@@ -149,7 +149,7 @@ QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows)
 
 
 class RemoteProposer:
-    """Sends commands to the node. A handle has one for each method, with the packed `MethodTypes` as `caller`."""
+    """Sends commands to the node. A handle has one per method, with the packed `MethodTypes` as `caller`."""
 
     def __init__(self, client: StreamClient, caller: bytes | None = None) -> None:
         self._client = client
@@ -158,13 +158,13 @@ class RemoteProposer:
     def propose(
         self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
-        """Do as `Worker.propose` does."""
+        """Send a command and wait for its result, like `Worker.propose`."""
         return self._client.request("propose", self._arguments(machine, command, deadline), id)
 
     async def apropose(
         self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
-        """Do as `Worker.apropose` does."""
+        """The asyncio version of `propose`."""
         return await self._client.arequest("propose", self._arguments(machine, command, deadline), id)
 
     def submit(
@@ -176,7 +176,7 @@ class RemoteProposer:
         id: bytes | None = None,
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
-        """Do as `Worker.submit` does."""
+        """Send a command and pass its outcome to `callback`, like `Worker.submit`."""
         connection = self._client.connection()
 
         def on_answer(kind: int, value: Value) -> None:
@@ -192,7 +192,10 @@ class RemoteProposer:
 
 
 class _ObjectsSignatures(Protocol):
-    """The methods of `Objects`, which a program without objects need not import. A test compares the two."""
+    """A copy of the method signatures of `Objects`, so that applications without objects need not import it.
+
+    A test checks that the copy matches the original.
+    """
 
     def read(
         self,
@@ -236,25 +239,25 @@ class RemoteObjects(ApiPart):
         self._is_closed = False
 
     def proposer(self, machine: str, caller: bytes) -> RemoteProposer:
-        """Return what sends the commands of a method with these packed types."""
+        """Return the proposer for the commands of a method whose packed types are `caller`."""
         return RemoteProposer(self._client, caller)
 
     def lines(self, machine: str) -> Lines:
-        """Return the lines in which handles wait for a change of the object."""
+        """Return the wait queues (`Lines`) in which handles wait for the object to change."""
         lines = self._lines.get(machine) or self._lines.setdefault(machine, RemoteLines(self._client, machine))
         if self._is_closed:
             lines.close()
         return lines
 
     def close(self) -> None:
-        """End all waits. The worker calls this when it closes."""
+        """Cancel all waits. The worker calls this when it closes."""
         self._is_closed = True
         for lines in list(self._lines.values()):
             lines.close()
 
 
 class NodeApi(StreamClient):
-    """The node in another process: the common part of `Client` and `Worker`."""
+    """The node's API for another process: the common base of `Client` and `Worker`."""
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
         super().__init__(path, timeout)
@@ -271,20 +274,20 @@ class NodeApi(StreamClient):
         consistency: Consistency = "local",
         deadline: float = limits.CALL_SECONDS,
     ) -> T:
-        """Read the tables of one of the program's own state machines, as `Node.query` does.
+        """Read the tables of one of the application's own state machines, as `Node.query` does.
 
         Args:
             machine: The name of the state machine.
-            read: A function of the tables and the cluster's time in milliseconds. It runs in this process, and once
-                more for each row or scan that it needs, so it must only read.
+            read: A function of the tables and the cluster time in milliseconds. It runs in this process, and is re-run
+                for each row or scan that it needs, so it must do nothing but read.
             consistency: As for `Node.query`.
-            deadline: The seconds for all its reads together.
+            deadline: The timeout for all of the reads together, in seconds.
 
         Returns:
             The result of `read`.
 
         Raises:
-            Rejected: There is no such machine or table, or the machine is built in and has methods of its own.
+            Rejected: There is no such machine or table, or the machine is built in and has its own methods.
         """
 
         async def blocking_call(method: str, **arguments: Value) -> Value:
@@ -300,13 +303,14 @@ class NodeApi(StreamClient):
         consistency: Consistency = "local",
         deadline: float = limits.CALL_SECONDS,
     ) -> T:
-        """Do the same as `query`, from asyncio. `read` runs in the event loop."""
+        """The asyncio version of `query`. `read` runs in the event loop."""
         check_deadline(deadline)
 
         async def call(method: str, **arguments: Value) -> Value:
             return await self._await_result(self.outgoing(method, arguments, None))
 
-        # All its calls share one slot, so that the deadline does not run while it waits behind other reads.
+        # All calls of the query share one slot, so that its deadline does not run out while it queues behind other
+        # reads.
         async with self._call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
             return await _query(call, machine, read, consistency, left)
 
@@ -324,7 +328,7 @@ async def _query(
     consistency: Consistency,
     deadline: float,
 ) -> T:
-    """Run a client's query, and ask for its rows with `call`. `deadline` is for all of these calls together."""
+    """Run a client's query, fetching its rows through `call`. `deadline` covers all of those calls together."""
     check_deadline(deadline)
     end = time.monotonic() + deadline
 

@@ -1,4 +1,4 @@
-"""The calls that wait for a thread of the node. Only the thread of the socket's event loop uses this module."""
+"""A queue for calls that are waiting for a node thread. Used only on the thread of the socket's event loop."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from raftcluster.internal import limits
 from raftcluster.server.client_connection import ClientConnection
 
 QUEUE_BYTES: Final = limits.PENDING_BYTES
-"""The calls in one queue may together be this large. Further ones are refused."""
+"""Maximum total size of the calls in one queue. Further calls are refused."""
 CALL_BYTES: Final = 4 * limits.KIB
-"""A waiting call counts as this much besides its arguments."""
+"""Overhead charged for each queued call, in addition to its arguments."""
 
 Begin = Callable[[float], None]
-"""Gives a call to a thread, with the seconds that it has waited. Raises `RuntimeError` if the system has no thread."""
+"""Hands a call to a thread, given the seconds that it waited. Raises `RuntimeError` if no thread can be started."""
 
 
 @dataclass(slots=True)
@@ -32,24 +32,24 @@ class _WaitingCall:
 
 
 class CallQueue:
-    """Lets `places` calls run at once, while the others wait.
+    """Runs up to `places` calls concurrently, and queues the rest.
 
-    The connections take turns, so that a flood on one does not hold up the others. A client that does not read its
-    answers gets no turn, so that they cannot pile up.
+    Connections are served round-robin, so that a flood on one does not hold up the others. A client that is not reading
+    its answers is skipped, so that its answers cannot pile up.
     """
 
     def __init__(self, places: int, what: str) -> None:
-        """`what` names the calls in errors."""
+        """Create an empty queue. `what` describes its calls in error messages."""
         self.running = 0
         self._places = places
         self._what = what
         self._loop = asyncio.get_running_loop()
+        # Each connection's queued calls, by call number. The first connection is served next.
         self._waiting: OrderedDict[ClientConnection, OrderedDict[int, _WaitingCall]] = OrderedDict()
-        """The calls of each connection by their numbers. The first connection has the next turn."""
         self._bytes = 0
 
     def add(self, connection: ClientConnection, message: CallRequest, begin: Begin, seconds: float) -> None:
-        """Begin a call now or within `seconds`, or else answer it with `Unavailable`."""
+        """Start a call now or within `seconds`, or else answer it with `Unavailable`."""
         size = connection.request_bytes + CALL_BYTES
         if self.running < self._places and connection not in self._waiting:
             self._begin(connection, message, begin, 0.0)
@@ -62,7 +62,7 @@ class CallQueue:
             self._bytes += size
 
     def withdraw(self, connection: ClientConnection, number: int) -> bool:
-        """Forget a call if it still waits, and return True if it did."""
+        """Remove a call from the queue, and return True if it was still waiting."""
         calls = self._waiting.get(connection)
         if calls is None or number not in calls:
             return False
@@ -74,12 +74,12 @@ class CallQueue:
         return True
 
     def on_end(self) -> None:
-        """Pass on the place of a call that has ended."""
+        """Release the slot of a finished call to the next waiting one."""
         self.running -= 1
         self.advance()
 
     def advance(self) -> None:
-        """Begin waiting calls while there are places."""
+        """Start waiting calls while there are free slots."""
         while self._waiting and self.running < self._places:
             connection = next((each for each in self._waiting if not each.unsent), None)
             if connection is None:
@@ -93,7 +93,7 @@ class CallQueue:
                 self._begin(connection, call.message, call.begin, self._loop.time() - call.since)
 
     def close(self) -> None:
-        """Begin no further call."""
+        """Stop starting calls."""
         self._places = 0
 
     def _begin(self, connection: ClientConnection, message: CallRequest, begin: Begin, waited: float) -> None:

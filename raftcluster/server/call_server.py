@@ -1,13 +1,18 @@
-"""The sockets on which other processes of the host call the node: the control socket and the worker socket.
+"""The sockets through which other processes on the host call the node: the control socket and the worker socket.
 
-One thread runs an asyncio loop with the connections. A command, or a call with a `Shortcut`, is submitted to the node
-from there, without a thread of its own. Its result comes back from the tick thread through a mailbox, so hundreds can
-be pending. The reads and streams that have `Call.run_in_loop` are tasks of that loop. Every other call may wait, so it
-runs on one of a few threads, under the client's request id (`once`): a worker that lost its connection repeats the call
-with the same id, and it takes effect once. Every other stream has a thread while its client listens. A stream is at
-most `limits.WORKER_WINDOW` items ahead of the client. What finds no free thread waits in a `CallQueue`.
+One thread runs an asyncio loop that serves the connections. How a call is executed depends on its kind:
 
-The permissions of a socket say who may connect. Each `Call` says on which sockets it is offered.
+* A command, or a call with a `Shortcut`, is submitted to the node directly from the loop. Its result comes back from
+  the tick thread through a mailbox, so hundreds can be pending without a thread each.
+* Reads and streams that have `Call.run_in_loop` run as tasks on the loop.
+* Every other call may block, so it runs in a small thread pool, under the client's request id (`once`). A worker that
+  loses its connection retries the call with the same id, and the call takes effect only once.
+* Every other stream has its own thread for as long as its client is listening.
+
+A stream stays at most `limits.WORKER_WINDOW` items ahead of its client. Calls and streams for which no thread is free
+wait in a `CallQueue`.
+
+A socket's permissions determine who may connect. Each `Call` specifies the sockets on which it is offered.
 """
 
 from __future__ import annotations
@@ -81,31 +86,31 @@ from raftcluster.server.large_frames import LargeFrame, RefusedCall
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
-"""A server tries its first call to its node so often, for about a minute, because the node may be catching up."""
+"""Number of retries of a server's first call to its node, which may be catching up. They take about a minute."""
 WORKER_CONNECTIONS: Final = 128
-"""The worker socket takes this many connections in any case, and more as far as `open_files` allows."""
+"""Number of connections that the worker socket always accepts. It accepts more as far as `open_files` allows."""
 BACKLOG: Final = 4_096
-"""This many clients may wait to be accepted. All workers of a host connect at once when their node returns."""
+"""The listen backlog. All workers on a host connect simultaneously when their node comes back."""
 ACCEPTS: Final = 64
-"""This many connections are accepted before the others get their turn."""
+"""Maximum number of connections accepted in one go, before the loop serves the existing ones."""
 REFUSED_CONNECTIONS: Final = 32
-"""This many refused connections stay open until their clients have read the reason."""
+"""Maximum number of refused connections that are kept open so that their clients can read the reason."""
 UNSENT_BYTES: Final = 128 * limits.MIB
-"""When the unread answers of all clients exceed this size, those that do not read are disconnected early."""
+"""Limit on the unread answers of all clients together. Above it, clients that do not read are disconnected early."""
 QUEUE_SECONDS: Final = 100.0
-"""A call without a deadline waits this long for a thread, which is less than its client waits."""
+"""How long a call without a deadline waits for a thread. Shorter than the client's own timeout."""
 WORKER_THREADS: Final = 16
-"""This many threads execute the calls."""
+"""Number of threads that execute calls."""
 WORKER_STREAMS: Final = 64
-"""All workers together may have this many streams that take a thread, and as many of the program's extensions."""
+"""Maximum number of threaded streams for all workers together. The application's extensions get as many again."""
 WORKER_LOOP_STREAMS: Final = limits.WORKER_PENDING // 2
-"""One connection may have this many streams in all, which leaves room for its calls."""
+"""Maximum total number of streams on one connection. It leaves capacity for the connection's calls."""
 LOOP_TASKS: Final = 65_536
-"""All clients together may have this many reads and streams that take no thread."""
+"""Maximum number of reads and streams that run as loop tasks, for all clients together."""
 LOOP_ROWS: Final = 4_096
-"""The queries that run at once may together ask for this many rows. Further ones run one by one.
+"""Maximum total number of rows that concurrent queries may request. Further queries run one at a time.
 
-Checks queue up behind these queries on the tick thread, where a row takes some microseconds.
+Greylist checks queue up behind these queries on the tick thread, where each row takes a few microseconds.
 """
 SWEEP_SECONDS: Final = 1.0
 
@@ -132,14 +137,14 @@ def offered_calls(node: Any) -> dict[str, OfferedCall]:
 
 
 class CallServer:
-    """A socket with the `calls` of `node`. Any thread may call `start` and `close`, once each."""
+    """A socket that serves the `calls` of `node`. Any thread may call `start` and `close`, once each."""
 
     speaks_first = True
-    """The node's facts are sent as soon as a client has connected."""
+    """Whether the node's facts are sent as soon as a client connects."""
     frame_bytes = limits.WORKER_FRAME_BYTES
-    """The largest answer for a client that has not named its release."""
+    """Maximum answer size for a client that has not identified its release."""
     streams = WORKER_STREAMS
-    """The limit for all clients together."""
+    """Maximum number of threaded streams for all clients together."""
     connections = WORKER_CONNECTIONS
     threads = WORKER_THREADS
     """The number of threads that execute calls."""
@@ -154,11 +159,15 @@ class CallServer:
         name: str,
         group: str | int | None = None,
     ) -> None:
-        """`name` is for threads and the log. `group` (name or id) may connect besides the owner and root."""
+        """Set up the server, without creating the socket yet.
+
+        `name` is used in thread names and in the log. `group` (a name or an id) may connect in addition to the owner
+        and root.
+        """
         self.path = os.fspath(path)
         self._socket_path = lasting_path(path)
         self.about: dict[str, Value] = {}
-        """The facts about the node for clients."""
+        """The facts about the node that are sent to clients."""
         self._node = node
         self._calls = calls
         self._name = f"raftcluster-{name}"
@@ -173,28 +182,29 @@ class CallServer:
         self._cache = ConfigCache(getattr(node, "_change_count", None))
         self._facts_thread = ThreadPool(1, f"{self._name}-facts")
         self._frames_thread = ThreadPool(1, f"{self._name}-frames")
+        # Half of the threads are reserved for reads that need no quorum, so those never wait behind calls that do.
         self._threads = ThreadPool(2 * self.threads, self._name)
-        """Half of these are for the reads that need no quorum, which therefore never wait behind calls that do."""
         self._signatures: dict[str, inspect.Signature] = {}
+        # The argument names with which each call was last made, which need not be validated again.
         self._valid_names: dict[str, frozenset[str]] = {}
-        """The names of the arguments with which each call was last made. They need not be checked again."""
+        # The event loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[None]] = set()
-        """The loop keeps its tasks only weakly."""
         self._loop_rows = 0
         self._further_query = asyncio.Lock()
         self._last_result = object()
+        # The last result of a shortcut is cached in packed form, since many consecutive calls may return the same
+        # object.
         self._last_packed = b""
-        """The last result of a shortcut is kept in packed form, since many calls in a row may get the same object."""
         self._thread: LoopThread | None = None
 
-    # ---- For any thread
+    # ---- Methods for any thread
 
     def start(self) -> None:
-        """Create the socket, and serve it on threads of its own.
+        """Create the socket, and serve it on background threads.
 
         Raises:
-            AddressInUse: Another process listens at the path.
-            MissingPrivilege: This user may not create the socket, or not give it to the group.
+            AddressInUse: Another process is listening at the path.
+            MissingPrivilege: This user is not allowed to create the socket, or to assign it to the group.
             Refusal: The socket cannot be created for another reason, or the group does not exist.
         """
         with self._supervision.adopting():
@@ -212,20 +222,20 @@ class CallServer:
         self._thread = thread
 
     def _first_facts(self) -> dict[str, Value]:
-        """Ask for the facts several times, since a starting node may apply its log for longer than a call waits."""
+        """Return the node's facts, with retries, since replaying the log at startup may outlast a call's timeout."""
         for _ in range(START_RETRIES):
             with contextlib.suppress(Unavailable):
                 return self.facts()
         return self.facts()
 
     def stats(self) -> dict[str, int]:
-        """Return the current `connections`, and counters since the start: `calls`, `streams`, `malformed` and more."""
+        """Return the current `connections`, and counters since startup: `calls`, `streams`, `malformed` and more."""
         return {**self._counts, "connections": len(self._connections)}
 
     def close(self) -> None:
         """Stop listening, disconnect all clients, and wait for the running calls.
 
-        It does nothing if it is called again, or in a fork.
+        Does nothing if it is called again, or in a forked process.
         """
         if self._thread is not None and self._thread.is_running():
             thread = self._thread
@@ -236,23 +246,23 @@ class CallServer:
                 pool.shutdown(cancel_futures=True)
 
     def facts(self) -> dict[str, Value]:
-        """Return the current value of `about`. This may wait for the node."""
+        """Return the current value for `about`. May block on the node."""
         return {"version": VERSION, "minor": MINOR, "id": self._node.id, "name": self._node.name}
 
     def author(self, connection: ClientConnection) -> str:
-        """Return the author for those changes of a client that name none."""
+        """Return the default author, for changes in which the client names none."""
         return ""
 
     def _probe(self) -> None:
-        """Raise an error if a call with a shortcut would fail. Only those calls count as attempts of the job."""
+        """Raise an error if a call with a shortcut would fail. Only such calls count as attempts of `_job`."""
         for offered in self._calls.values():
             if offered.call.shortcut is not None:
                 offered.call.shortcut.probe(offered.owner)
 
-    # ---- For the connections, on the loop's thread. These names are released.
+    # ---- Methods for the connections, on the loop's thread. These names are part of the released API.
 
     def opened(self, connection: ClientConnection) -> None:
-        """Remember the connection."""
+        """Register a new connection."""
         self._connections.add(connection)
 
     def refusal(self, connection: ClientConnection) -> RaftclusterError | None:
@@ -264,7 +274,7 @@ class CallServer:
         return Unavailable(text, subject=self.path, remedy="close some")
 
     def closed(self, connection: ClientConnection) -> None:
-        """Forget the connection."""
+        """Unregister a closed connection."""
         self._connections.discard(connection)
 
     def asked(self, connection: ClientConnection, message: CallRequest) -> None:
@@ -299,25 +309,26 @@ class CallServer:
             connection.send(message.number, ERROR, describe(error))
 
     def trouble(self, kind: str, message: str) -> None:
-        """Count a problem; log the first of its kind and every hundredth."""
+        """Count a problem, and log the first and then every hundredth of its kind."""
         self._counts[kind] += 1
         if self._counts[kind] % 100 == 1:
             self._log.warning("client: %s", message)
 
-    # ---- Inside, on the loop's thread
+    # ---- Internals, on the loop's thread
 
     def _decode(self, body: bytes) -> Future[LargeFrame | RefusedCall]:
         try:
             return self._frames_thread.submit(large_frames.decode, body, self._takes_any_size)
-        except RuntimeError:  # The system has no thread.
+        except RuntimeError:  # No thread can be started.
             decoded: Future[LargeFrame | RefusedCall] = Future()
             decoded.set_result(large_frames.decode(body, self._takes_any_size))
             return decoded
 
     def _takes_any_size(self, name: str) -> bool:
-        """Return True for a call that may succeed with any number of containers. Any thread may call this.
+        """Return True if the call `name` is exempt from the limit on containers in a frame. Thread-safe.
 
-        These are the calls of a program's extensions, and a transaction, whose conditions have no common limit.
+        The exempt calls are those of the application's extensions, and config transactions, whose conditions have no
+        overall limit.
         """
         offered = self._calls.get(name)
         if offered is None or offered.owner is self._node:
@@ -340,7 +351,7 @@ class CallServer:
         return Rejected(f"there is no method {name} here", subject=name, remedy=remedy)
 
     def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
-        """Return the call with its arguments, to be executed later. Raises `Rejected` for wrong ones."""
+        """Bind a call to its arguments for later execution. Raises `Rejected` if the arguments are invalid."""
         call = offered.call
         arguments = message.arguments
         if not isinstance(arguments, dict) or not all(type(each) is str for each in arguments):
@@ -379,7 +390,7 @@ class CallServer:
         return connection.user in (0, os.geteuid())
 
     def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
-        """Return the author of a change, given the one that the client has named."""
+        """Return the author to record for a change, given the one that the client named."""
         if not named:
             return self.author(connection)
         return named if self._is_trusted(connection) else f"{named} ({self.author(connection)})"
@@ -396,14 +407,14 @@ class CallServer:
             raise
 
     def _note_failed_shortcut(self, error: Exception) -> None:
-        """Count an error as a failure of the job, unless it only says that the client's request is invalid."""
+        """Count an error as a failure of the server's job, unless it only means that the request was invalid."""
         if isinstance(error, Rejected) and not isinstance(error, Refusal):
             return
         self._job.note_failure(error)
-        self._last_result = object()  # Only a result that has to be packed is counted as a success.
+        self._last_result = object()  # Invalidate the cache: only a freshly packed result counts as a success.
 
     def _post(self, connection: ClientConnection, number: int, answer: _Answer) -> None:
-        """Have the loop send an answer. This may be called on any thread."""
+        """Queue an answer for the loop to send. May be called from any thread."""
         self._mailbox.put(connection, number, None, answer, None)
 
     def _on_answer(
@@ -414,7 +425,7 @@ class CallServer:
         result: Any,
         error: RaftclusterError | None,
     ) -> None:
-        """Send what the mailbox has brought: the result or error of a shortcut, or else an `_Answer`."""
+        """Send an item from the mailbox to its client: a shortcut's result or error, or else an `_Answer`."""
         if shortcut is None:
             connection.send(number, result.kind, result.value)
             if result.frees is not None:
@@ -473,12 +484,12 @@ class CallServer:
         queue.add(connection, message, begin, deadline or QUEUE_SECONDS)
 
     def _run(self, name: str, work: Callable[[], Any]) -> Any:
-        """Return the result of `work`, which belongs to the call `name`."""
+        """Run `work` for the call `name`, converting any unexpected exception to a `RaftclusterError`."""
         try:
             return work()
         except RaftclusterError:
             raise
-        except BaseException as error:  # Even after `sys.exit` in an extension, the call's place must be passed on.
+        except BaseException as error:  # The call's slot must be released even if an extension calls `sys.exit`.
             raise self._defect(name, error) from error
 
     def _defect(self, name: str, error: BaseException) -> RaftclusterError:
@@ -487,11 +498,11 @@ class CallServer:
         return RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more")
 
     async def _query(self, work: Callable[..., Any], arguments: dict[str, Value]) -> Value:
-        """Return the result of a client's query, within `LOOP_ROWS`."""
+        """Run a client's query and return its result. Queries beyond the `LOOP_ROWS` budget run one at a time."""
         rows = api.rows_asked(arguments)
         if self._loop_rows + rows > LOOP_ROWS:
             if arguments.get("consistency", "local") != "local":
-                await work(reads=[])  # All wait for the quorum together. Afterwards a local read is current enough.
+                await work(reads=[])  # Wait for the quorum concurrently. After that, a local read is current enough.
             async with self._further_query:
                 return await work(consistency="local")
         self._loop_rows += rows
@@ -522,7 +533,7 @@ class CallServer:
     def _start_task(
         self, connection: ClientConnection, message: CallRequest, answer: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
-        """Run `answer` as a task, and send the client an error that it raises."""
+        """Run `answer` as a task, and send any error that it raises to the client."""
         if len(self._tasks) >= LOOP_TASKS:
             raise Unavailable(f"more than {LOOP_TASKS} reads and streams", subject=message.method, remedy="end some")
 
@@ -540,7 +551,7 @@ class CallServer:
 
     def _stream(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         call = self._calls[message.method].call
-        # A stream of the program's extensions may be endless, and must not keep the library's listings waiting.
+        # A stream of an application's extension may be endless, and must not keep the library's listings waiting.
         queue = self._queues.other_streams if call.api is None else self._queues.streams
         if not self._can_streams_wait and queue.running >= self.streams:
             raise Unavailable(f"more than {self.streams} streams", subject=message.method, remedy="end some")
@@ -563,7 +574,7 @@ class CallServer:
             queue.advance()
 
     def _accept(self) -> None:
-        """Accept waiting clients one by one, so that a flood of them cannot use up the descriptors."""
+        """Accept pending clients one by one, so that a flood of them cannot exhaust the file descriptors."""
         for _ in range(ACCEPTS):
             try:
                 sock, _ = self._listener.accept()
@@ -623,7 +634,7 @@ class CallServer:
         os.chmod(path, 0o600 if group is None else 0o660)
 
     async def _keep_listening(self) -> None:
-        """Listen again if the socket's file is gone. This is no part of the sweep, which may wait for the node."""
+        """Listen again if the socket file is gone. Separate from the sweep, which may block on the node."""
         if getattr(self._node, "closed", False):  # A node that was destroyed empties its directory.
             return
         if (listener := self._file.renew()) is not None:
@@ -669,24 +680,24 @@ class CallServer:
 
 
 class ControlServer(CallServer):
-    """The control socket, for administrators: the node's owner and root. `Client` is the other side."""
+    """The control socket, for administrators: the node's owner and root. `Client` is the client side."""
 
     speaks_first = False
     frame_bytes = limits.FRAME_BYTES
     streams = 16
     connections = 64
     threads = 8
-    _can_streams_wait = False  # An administrator's streams last long, so a further one is refused at once.
+    _can_streams_wait = False  # An administrator's streams are long-lived, so excess ones are refused immediately.
 
     def __init__(
         self, node: Any, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
     ) -> None:
-        """The constructor does not create the socket. `start` does.
+        """Set up the server. The socket is not created until `start` is called.
 
         Args:
             node: The node that executes the calls.
             path: The path of the socket.
-            extra: Returns more keys for `status`, such as the addresses and counters of other sockets.
+            extra: Returns additional keys for `status`, such as the addresses and counters of other sockets.
         """
 
         def status(node: Any) -> Value:
@@ -702,7 +713,7 @@ class ControlServer(CallServer):
 
 
 class GroupServer(ControlServer):
-    """The control socket of a group, with the calls of one of `access.RIGHTS`."""
+    """A control socket for a group, limited to the calls that one of `access.RIGHTS` permits."""
 
     def __init__(
         self, node: Any, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]
@@ -713,14 +724,14 @@ class GroupServer(ControlServer):
         self._group = int(group) if str(group).isdecimal() else group
 
     async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
-        # The bits stay, so that the group can tell a stopped node from a missing right.
-        # No file becomes readable by them.
+        # The execute bits are never removed, so that the group can tell a stopped node from a missing permission. They
+        # do not make any file readable.
         grant = self._directory.stat().st_mode | 0o011
         await super()._open(loop)
         self._directory.chmod(grant)
 
     def author(self, connection: ClientConnection) -> str:
-        """Return the name of the client's user, as the kernel knows it."""
+        """Return the name of the client's user, as identified by the kernel."""
         return _user_name(connection.user)
 
     def _is_trusted(self, connection: ClientConnection) -> bool:
@@ -757,10 +768,11 @@ def _user_name(user: int) -> str:
 
 
 class WorkerServer(CallServer):
-    """The socket on which a program's other processes call its node. `Worker` is the other side.
+    """The socket through which an application's other processes call its node. `Worker` is the client side.
 
-    The socket's mode is 0600, or 0660 with a `group`. The kernel tells the user id of each client, which becomes the
-    author of its changes. If another user than the node's own and root names an author, the id is recorded beside it.
+    The socket's mode is 0600, or 0660 with a `group`. The kernel reports each client's user id, which becomes the
+    author of the client's changes. If a user other than root and the node's own user names an author, the user id is
+    recorded next to that name.
     """
 
     _is_in_data_directory = False
@@ -773,13 +785,13 @@ class WorkerServer(CallServer):
         group: str | int | None = None,
         users: Collection[int] | None = None,
     ) -> None:
-        """The constructor does not create the socket. `start` does.
+        """Set up the server. The socket is not created until `start` is called.
 
         Args:
             node: The node that executes the calls.
             path: The path of the socket.
-            group: The name or id of a group that may connect, besides the owner and root.
-            users: If this is given, only clients with these user ids are served.
+            group: The name or id of a group that may connect, in addition to the owner and root.
+            users: If given, only clients with these user ids are served.
         """
         calls = {name: offered for name, offered in offered_calls(node).items() if offered.call.workers}
         calls |= {call.name: OfferedCall(call, node) for call in CALLS_0_1}
@@ -787,11 +799,11 @@ class WorkerServer(CallServer):
         self._users = users
 
     def facts(self) -> dict[str, Value]:
-        """Return the facts about the node, with what its extensions want workers to know."""
+        """Return the facts about the node, including those that its extensions provide to workers."""
         return {**self._node.extensions.worker_facts(), **super().facts()}
 
     def refusal(self, connection: ClientConnection) -> RaftclusterError | None:
-        """Refuse the users who have no access, too."""
+        """Return the reason to refuse the client, or None. This also refuses users who are not in `users`."""
         if self._users is None or connection.user in self._users:
             return self._lack_of_room(connection)
         text = f"user {connection.user} may not ask this node"
@@ -803,15 +815,15 @@ class WorkerServer(CallServer):
         return f"uid {connection.user}"
 
     def _lack_of_room(self, connection: ClientConnection) -> Unavailable | None:
-        """Return the error for a connection that is one too many, or None."""
+        """Return the error for a connection that exceeds the limit, or None if there is capacity for it."""
         count = len(self._connections)
         if count <= self.connections:
             return None
         text = f"more than {count - 1} connections of workers; the newest is refused"
-        if self.connections != WORKER_CONNECTIONS:  # The program has set a limit of its own.
+        if self.connections != WORKER_CONNECTIONS:  # The application has set its own limit.
             return self._alarmed(text, "close some workers, or raise WorkerServer.connections")
         if not open_files.has_room(count, connection.descriptor):
-            open_files.raise_file_limit()  # The limit of an embedding program is left alone until this is needed.
+            open_files.raise_file_limit()  # Leave the application's file limit alone until more is needed.
         if open_files.has_room(count, connection.descriptor):
             return None
         return self._alarmed(f"{text}, because the node may open only {open_files.file_limit()} files", _MORE_FILES)
@@ -828,7 +840,7 @@ class WorkerServer(CallServer):
 
 
 def _deadline(call: Call, message: CallRequest) -> float | None:
-    """Return the seconds within which the client needs the answer, if they are known."""
+    """Return the number of seconds within which the client needs the answer, or None if unknown."""
     given = message.arguments.get("deadline")
     if call.repeatable and type(given) in (int, float) and given > 0:
         return float(given)
@@ -842,7 +854,7 @@ def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Valu
 
 
 CALLS_0_1: Final = [Call(name, run=_lease_rows) for name in ("lease.get", "lease.scan")]
-"""Workers of release 0.1 make these calls instead of `query`."""
+"""The calls that workers of release 0.1 make instead of `query`."""
 
 
 class _Answer(NamedTuple):
@@ -851,13 +863,13 @@ class _Answer(NamedTuple):
     kind: int
     value: Value
     frees: CallQueue | None = None
-    """The queue in which a place becomes free, because this is the last message of a call."""
+    """If this is the last message of a call, the queue in which the call's slot is released."""
     key: CacheKey | None = None
-    """The key under which the value is to be kept."""
+    """The key under which to cache the value, if any."""
 
 
 class _Queues(NamedTuple):
-    """The queues of a socket. A call in one never waits for those in another."""
+    """The queues of a socket. A call in one queue never waits for the calls in another."""
 
     calls: CallQueue
     local_reads: CallQueue
@@ -866,7 +878,7 @@ class _Queues(NamedTuple):
 
 
 class _ServedStream:
-    """A thread that iterates for a client, at most `WORKER_WINDOW` items ahead of it."""
+    """Iterates over a stream on a thread, staying at most `WORKER_WINDOW` items ahead of the client."""
 
     def __init__(
         self,
@@ -875,7 +887,7 @@ class _ServedStream:
         send: Callable[[_Answer], None],
         queue: CallQueue,
     ) -> None:
-        """`work` opens the stream; it and each step are executed by `call`."""
+        """Set up the stream that `work` opens. Opening it and fetching each item both run through `call`."""
         self._call = call
         self._work = work
         self._queue = queue
@@ -887,7 +899,7 @@ class _ServedStream:
         self._lock = threading.Lock()
 
     def on_read(self, count: int) -> None:
-        """Note that the client has read `count` items, or with 0 has ended the stream. The loop's thread calls this."""
+        """Record that the client has read `count` items; 0 cancels the stream. Called on the loop's thread."""
         with self._lock:
             count = min(count, self._unread)
             self._unread -= count
@@ -898,7 +910,7 @@ class _ServedStream:
         self._window.release(count or 1)
 
     def run(self) -> None:
-        """Send the items until the stream ends. This is the stream's thread."""
+        """Send the items until the stream ends. Runs on the stream's thread."""
         try:
             found = self._call(self._work)
             is_closable = hasattr(found, "__next__") and hasattr(found, "close") and not inspect.isgenerator(found)
@@ -921,7 +933,7 @@ class _ServedStream:
 
 
 class _LoopStream:
-    """A task that iterates for a client, at most `WORKER_WINDOW` items ahead of it. Only the loop's thread uses it."""
+    """Iterates over a stream in a task, at most `WORKER_WINDOW` items ahead of the client. Loop thread only."""
 
     def __init__(self, items: AsyncIteration[Any], send: Callable[[int, Value], None]) -> None:
         self._items = items
@@ -930,7 +942,7 @@ class _LoopStream:
         self._has_room = asyncio.Event()
 
     def on_read(self, count: int) -> None:
-        """Note that the client has read `count` items, or with 0 has ended the stream."""
+        """Record that the client has read `count` items; 0 cancels the stream."""
         self._unread = max(0, self._unread - count)
         if count == 0:
             self._items.close()

@@ -1,14 +1,14 @@
-"""The node's side of a connection to a client: calls in, answers out, in any order, bounded both ways.
+"""The node's side of a client connection: calls in, answers out, in any order, with backpressure both ways.
 
-1. At `limits.WORKER_PENDING` unanswered calls reading stops until half of them are answered, so a flood costs one
-   socket buffer. Nothing is read, either, while the client does not read its answers.
+1. At `limits.WORKER_PENDING` unanswered calls, reading pauses until half of them are answered, so a flood costs only
+   one socket buffer. Reading also pauses while the client is not reading its answers.
 2. Answers that are ready at the same time share a frame and a write.
-3. A malformed or incomplete frame, and a client that does not read, end the connection. Its streams end; its calls are
-   still executed.
-4. An idle connection has no buffer. The large frames that are arriving on all connections have a common limit.
-5. The largest frames are decoded on another thread (`large_frames`). Their connection is not read meanwhile.
+3. The connection is closed after a malformed or incomplete frame, or if the client does not read. Its streams are
+   canceled, but its calls are still executed.
+4. An idle connection has no buffer. The large frames in transit on all connections share one size limit.
+5. The largest frames are decoded on another thread (`large_frames`). Their connection is not read in the meantime.
 
-The socket is used without a transport of asyncio, which costs more for each call and for each connection.
+The socket is used without an asyncio transport, which would add overhead to every call and every connection.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, Refus
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0
-"""Once its buffer is full, a worker must read answers within this time."""
+"""Time within which a worker must read answers once its socket buffer is full."""
 READ_BYTES: Final = 32 * limits.KIB
-"""This much is read from one connection before the others get their turn. A longer frame counts as large."""
+"""Maximum size of one read from a connection, before the others get their turn. Longer frames count as large."""
 ARRIVING_BYTES: Final = 128 * limits.MIB
-"""The large frames that are being read may together have this size. Further ones wait in their sockets."""
+"""Limit on the total size of the large frames being read. Further ones wait in their sockets."""
 BEGUN_SECONDS: Final = 1.0
-"""A worker that sends changes receives the node's index at this interval, which spares most calls a second write."""
+"""Interval at which a worker that sends changes is told the node's index. Most calls thus avoid a second write."""
 
 log = logging.getLogger("raftcluster.workers")
 
@@ -74,7 +74,7 @@ class Server(Protocol):
 
 
 class Traffic:
-    """What the connections of one socket share. Only the loop's thread may use it."""
+    """State shared by the connections of one socket. Only the loop's thread may use it."""
 
     def __init__(
         self,
@@ -82,12 +82,12 @@ class Traffic:
         applied_index: Callable[[], int],
         decode: Callable[[bytes], Future[LargeFrame | RefusedCall]],
     ) -> None:
-        """Take three functions of the server.
+        """Set up the shared state with three callbacks into the server.
 
         Args:
-            on_drained: It is called when a client that had fallen behind has taken all its answers, or has gone.
-            applied_index: It returns the last index of the log that the node has applied, without waiting.
-            decode: It begins to decode a large frame on another thread.
+            on_drained: Called when a client that had fallen behind has read all of its answers, or has disconnected.
+            applied_index: Returns the last log index that the node has applied, without blocking.
+            decode: Starts decoding a large frame on another thread.
         """
         self.decode = decode
         self.on_drained = on_drained
@@ -95,22 +95,22 @@ class Traffic:
         self.loop = asyncio.get_running_loop()
         self.buffer = memoryview(bytearray(READ_BYTES))
         self._steps: list[Callable[[], None]] = []
+        # Sizes of the large frames that are being read.
         self._large_frames: dict[ClientConnection, int] = {}
-        """The sizes of the large frames that are being read."""
         self._waiting_frames: dict[ClientConnection, int] = {}
 
     def soon(self, step: Callable[[], None]) -> None:
-        """Run `step` once all sockets that are ready have been read.
+        """Schedule `step` to run once all ready sockets have been read.
 
-        Each read and write lets the tick thread run. If calls were submitted between them, it would make a log entry
-        for every few calls.
+        Every read and write lets the tick thread run. If calls were submitted in between, the tick thread would create
+        a log entry for every few calls.
         """
         if not self._steps:
             self.loop.call_soon(self.run_steps)
         self._steps.append(step)
 
     def run_steps(self) -> None:
-        """Run the steps of `soon` now, with those that they add."""
+        """Run the steps that `soon` has scheduled, including any that they schedule in turn."""
         for step in self._steps:
             try:
                 step()
@@ -119,14 +119,14 @@ class Traffic:
         self._steps.clear()
 
     def may_read(self, connection: ClientConnection, size: int) -> bool:
-        """Return True if there is room for this large frame. Otherwise the connection proceeds once there is."""
+        """Return True if there is capacity for this large frame. Otherwise the connection resumes once there is."""
         if connection not in self._large_frames:
             self._waiting_frames[connection] = size
             self._admit_frames()
         return connection in self._large_frames
 
     def end_frame(self, connection: ClientConnection) -> None:
-        """Pass on the room of the connection's large frame, if it has one."""
+        """Release the capacity that is reserved for the connection's large frame, if any."""
         self._large_frames.pop(connection, None)
         self._waiting_frames.pop(connection, None)
         self._admit_frames()
@@ -143,22 +143,22 @@ class ClientConnection:
 
     def __init__(self, server: Server, traffic: Traffic, sock: sockets.Socket) -> None:
         self.descriptor = sock.fileno()
-        self.process, self.user, _ = sockets.peer_credentials(sock)  # These are the ids of the client's process.
+        self.process, self.user, _ = sockets.peer_credentials(sock)  # The pid and uid of the client.
         self.takes_surrogates = False
-        """True once the client has sent a text with surrogates. It can then read one, too."""
+        """True once the client has sent a string with surrogates, which shows that it can also read one."""
         self.request_bytes = 0
         """The average size of the requests in the last frame."""
         self.unsent = bytearray()
-        """The part of the answers that the socket has not taken, because the client does not read."""
+        """Answer bytes that the socket has not accepted yet, because the client is not reading."""
         self.is_refused = False
         self.streams: dict[int, Callable[[int], None]] = {}
-        """Each stream's function, by its number. It gets the count of items that the client has read, or 0 to end."""
+        """Flow-control callback of each stream, by number. It receives the count of items read, or 0 to cancel."""
         self._server = server
         self._traffic = traffic
         self._socket = sock
         self._reader = FrameReader(max(server.frame_bytes, limits.REQUEST_FRAME_BYTES))
+        # Maximum frame size that the client accepts.
         self._answer_bytes = server.frame_bytes
-        """The largest frame that the client takes."""
         self._pending: set[int] = set()
         self._out: list[bytes] = []
         self._decoding: asyncio.Future[LargeFrame | RefusedCall] | None = None
@@ -166,19 +166,19 @@ class ClientConnection:
         self._is_finishing = False
         self._is_closed = False
         self._is_greeted = False
+        # When the connection or the current frame started, or when the client stopped reading.
         self._since = time.monotonic()
-        """The time at which the connection or the current frame began, or the client stopped reading."""
+        # From this time on, the next call with a request id is sent BEGUN. Only clients since 0.6 understand it.
         self._tell_index_at = math.inf
-        """From this time on, the next call with a request id gets BEGUN. Only a client since 0.6 understands that."""
+        # Whether the client is from the earliest build of 0.1; see `control_protocol_0_1`.
         self._is_0_1 = False
-        """The client is of the earliest build of 0.1: see `control_protocol_0_1`."""
+        # Number of items that a 0.1 client has not read. Such a client does not send MORE.
         self._unread = 0
-        """The number of items that such a client has not read. It does not send MORE."""
 
-    # ---- For the server
+    # ---- Methods for the server
 
     def start(self, *, is_surplus: bool) -> None:
-        """Begin to serve the client, or refuse it. With `is_surplus` a refusal does not wait for its first frame."""
+        """Start serving the client, or refuse it. With `is_surplus`, a refusal does not wait for the first frame."""
         forks.release(self.descriptor)
         self._socket.setblocking(False)
         self._pause(False)
@@ -187,7 +187,7 @@ class ClientConnection:
             self._greet()
 
     def overdue(self, now: float, *, is_pressed: bool) -> str | None:
-        """Return the reason to disconnect the client, or None. `is_pressed` says that unread answers fill memory."""
+        """Return the reason to disconnect the client, or None. `is_pressed` means unread answers are filling memory."""
         if self.unsent and now > self._since + (limits.PRESSED_SECONDS if is_pressed else WORKER_ANSWER_SECONDS):
             return "does not read its answers"
         if not self._is_paused and self._reader.is_unfinished and now > self._since + limits.FRAME_SECONDS:
@@ -207,7 +207,7 @@ class ClientConnection:
             self._send(packed_answer(number, kind, value, self._answer_bytes, may_wrap=self.takes_surrogates))
 
     def send_result(self, number: int, packed: bytes) -> None:
-        """Send a VALUE that is packed already."""
+        """Send a VALUE that is already packed."""
         if self._is_0_1:
             self.send(number, VALUE, unpack(packed))
             return
@@ -215,7 +215,7 @@ class ClientConnection:
         self._send(packed_result(number, packed))
 
     def close(self) -> None:
-        """Disconnect at once. A second call does nothing."""
+        """Disconnect immediately. Idempotent."""
         if self._is_closed:
             return
         self._pause(True)
@@ -233,7 +233,7 @@ class ClientConnection:
         for on_read in list(self.streams.values()):
             try:
                 on_read(0)
-            except Exception:  # It may be the code of an extension.
+            except Exception:  # The callback may run an extension's code.
                 log.exception("a stream could not be closed")
         self.streams.clear()
 
@@ -264,7 +264,7 @@ class ClientConnection:
             self._traffic.soon(self.proceed)
 
     def proceed(self) -> None:
-        """Start the calls that have arrived, and read on as far as the limits allow."""
+        """Start the calls that have arrived, and keep reading as far as the limits allow."""
         reader = self._reader
         if self._decoding is not None and not self._decoding.done():
             return
@@ -290,7 +290,7 @@ class ClientConnection:
             self.send(0, ERROR, describe(error))
             self.finish()
         except Exception:
-            self.close()  # The client would wait in vain for the answers to the rest of its frame.
+            self.close()  # Otherwise the client would keep waiting for answers to the rest of its frame.
             raise
         self._pause(True)
 
@@ -340,7 +340,7 @@ class ClientConnection:
             self._server.asked(self, message)
 
     def _tell_index(self, number: int) -> None:
-        """Send BEGUN at once, so that the worker has it even if this process dies while it executes the call."""
+        """Send BEGUN immediately, so that the worker has it even if this process dies while executing the call."""
         self._tell_index_at = self._since + BEGUN_SECONDS
         self._write(frame_of_one(packed_answer(number, BEGUN, self._traffic.applied_index())))
 
@@ -368,10 +368,10 @@ class ClientConnection:
         self.is_refused = True
         described = describe(error)
         if not isinstance(error, MissingPrivilege):
-            described["facts"] = self._server.about  # They tell a worker what to do without the node.
+            described["facts"] = self._server.about  # The facts tell a worker what to do without the node.
         self.send(0, ERROR, described)
         if self._server.speaks_first:
-            # The server closes it later. A client whose first write fails would not read the reason.
+            # The server closes the socket later, because a client whose first write fails would not read the reason.
             self._flush()
             sockets.finish_sending(self._socket)
         else:
@@ -414,7 +414,7 @@ class ClientConnection:
             self._traffic.loop.add_writer(self.descriptor, self._on_writable)
 
     def _try_to_send(self, data: bytes | bytearray) -> int:
-        """Return the number of bytes that the socket has taken. If the client has gone, close the connection."""
+        """Send `data`, and return the number of bytes written. Closes the connection if the client is gone."""
         try:
             return self._socket.send(data, sockets.NO_SIGNAL)
         except BlockingIOError:

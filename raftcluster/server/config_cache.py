@@ -1,7 +1,8 @@
-"""Keeps the answers to local reads of the configuration until that changes.
+"""A cache for local reads of the configuration, valid until the configuration changes.
 
-A read of the tables may wait for the disk or the tick thread, so the socket's event loop must not make it. But workers
-ask for the same keys all the time, and the loop can repeat an answer from memory. Only its thread uses this module.
+Reading the tables may block on the disk or the tick thread, so the socket's event loop must not do it. But workers ask
+for the same keys all the time, and the loop can serve repeated requests from memory. Only the loop's thread uses this
+module.
 """
 
 from __future__ import annotations
@@ -17,36 +18,36 @@ from raftcluster.config.rules import is_local
 from raftcluster.internal import limits
 
 READS: Final = frozenset(f"config.{name}" for name in ("get", "effective", "entry", "revision", "schemas", "values"))
-"""The results of these calls depend only on their arguments and on the tables of the configuration."""
+"""The cacheable calls, whose results depend only on their arguments and on the configuration tables."""
 CACHE_BYTES: Final = 16 * limits.MIB
-"""A cache that reaches this size is emptied."""
+"""Size at which the cache is cleared."""
 ENTRY_BYTES: Final = 256
-"""An entry counts as this much besides its arguments and its answer."""
+"""Overhead charged for each entry, in addition to its arguments and its answer."""
 ANSWER_BYTES: Final = 8 * limits.KIB
-"""A larger answer is not kept, because one frame of requests may ask for a thousand copies of it."""
+"""Maximum size of a cached answer, because one frame of requests may ask for a thousand copies of it."""
 
 
 class CacheKey(NamedTuple):
-    """A read, with the state of the configuration in which it has arrived."""
+    """Identifies a read, and the version of the configuration at the time that the read arrived."""
 
     method: str
     arguments: bytes
     changes: int
     is_trusted: bool
-    """False for a client with restricted rights, which must not get the answers of the others."""
+    """False for a client with restricted rights, which must not receive answers cached for trusted clients."""
 
 
 class ConfigCache:
-    """The packed answers of one socket."""
+    """The cache of one socket, which stores answers in packed form."""
 
     def __init__(self, change_count: Callable[[str], int] | None) -> None:
-        """`change_count` is that of the node's `Runtime`. Without it, nothing is kept."""
+        """Create an empty cache. `change_count` comes from the node's `Runtime`; without it, nothing is cached."""
         self._change_count = change_count
         self._answers: dict[CacheKey, bytes] = {}
         self._bytes = 0
 
     def key(self, message: CallRequest, *, is_trusted: bool) -> CacheKey | None:
-        """Return the key of a call whose answer may be kept, or None. Raises the error of a node that has stopped."""
+        """Return the cache key of a call, or None if it is not cacheable. Raises the error of a stopped node."""
         arguments = message.arguments
         if message.method not in READS or self._change_count is None or type(arguments) is not dict:
             return None
@@ -55,17 +56,17 @@ class ConfigCache:
             return None
         try:
             packed = pack(arguments)
-        except ValueError:  # They have surrogates, or are nested too deeply.
+        except ValueError:  # The arguments contain surrogates, or are nested too deeply.
             return None
         return CacheKey(message.method, packed, self._change_count(NAME), is_trusted)
 
     def get(self, key: CacheKey) -> bytes | None:
-        """Return the packed answer, or None if it is not known."""
+        """Return the packed answer, or None on a cache miss."""
         return self._answers.get(key)
 
     def put(self, key: CacheKey, value: Value) -> None:
-        """Keep an answer. If the configuration has changed since the key was made, no later read has that key."""
-        with suppress(ValueError):  # It cannot be packed, so its caller gets an error.
+        """Cache an answer. If the configuration changed after `key` was created, no later read will match it."""
+        with suppress(ValueError):  # The value cannot be packed, so its caller receives an error.
             packed = pack(value)
             if len(packed) <= ANSWER_BYTES:
                 if self._bytes > CACHE_BYTES:

@@ -1,14 +1,15 @@
-"""The rights to the product's own keys of the configuration.
+"""Access control for raftcluster's own configuration keys.
 
-Shared files, links to the help desk and the node's settings are stored as keys, and most have calls of their own. A
-client may read, set or delete such a key only if it may make the call that is dedicated to that. So each right is
-stated once, at that call.
+Shared files, help desk links and the node's settings are stored as keys, and most have dedicated calls. A client may
+read, set or delete such a key only if it may make the corresponding dedicated call. Each right is thus defined only
+once, on that call.
 
-Root and the node's user are not restricted. The `config.*` calls of all other clients are executed on a
-`RestrictedConfig`. It refuses a call that names a forbidden key or prefix. A call with a wider prefix, such as the
-empty one, acts as if the unreadable keys did not exist, so that it goes on working for a program's own keys.
+Root and the node's user are unrestricted. The `config.*` calls of all other clients are executed on a
+`RestrictedConfig`, which refuses any call that names a forbidden key or prefix. A call with a wider prefix, such as the
+empty one, behaves as if the unreadable keys did not exist, so that it keeps working for an application's own keys.
 
-The check belongs at the socket. A state machine does not know the caller, and must apply a command as releases do.
+The check has to be at the socket: a state machine does not know the caller, and must apply a command exactly as
+released versions do.
 """
 
 from __future__ import annotations
@@ -31,19 +32,19 @@ Action = Literal["read", "set", "delete"]
 
 
 class ProductKeys(NamedTuple):
-    """The keys with one prefix, and the dedicated call for each action. None allows only root and the node's user."""
+    """The keys under one prefix, and the dedicated call for each action. None allows only root and the node's user."""
 
     prefix: str
     read: str
     set: str | None
     delete: str | None
     needs_mail: bool = False
-    """True if the keys belong to the program in a cluster without mail."""
+    """True if, in a cluster without mail, these keys belong to the application instead."""
     rest: str = ""
-    """A regular expression for what follows the prefix. Other keys with the prefix belong to the program."""
+    """A regular expression for the part after the prefix. Keys that do not match belong to the application."""
 
     def covers(self, key: str) -> bool:
-        """Return True for one of these keys. `key` must not be an override."""
+        """Return True if `key` is one of these keys. It must not be an override."""
         return key.startswith(self.prefix) and re.match(self.rest, key.removeprefix(self.prefix)) is not None
 
 
@@ -56,7 +57,7 @@ PRODUCT_KEYS: Final = (
 
 
 class KeyRights:
-    """What the restricted clients of one socket may do to keys."""
+    """What the restricted clients of one socket may do with configuration keys."""
 
     def __init__(self, may_call: Callable[[str], bool], *, has_mail: bool) -> None:
         rows = [row for row in PRODUCT_KEYS if has_mail or not row.needs_mail]
@@ -76,7 +77,7 @@ class KeyRights:
             raise _refusal(action, key)
 
     def check_type(self, action: Action, prefix: Value) -> None:
-        """Raise `MissingPrivilege` if a type at `prefix` would govern forbidden keys: it covers all keys below it."""
+        """Raise `MissingPrivilege` if a type at `prefix` would govern forbidden keys. It covers all keys below it."""
         if isinstance(prefix, str):
             folder = shared_key(f"{prefix}/")
             is_above = any(row.prefix.startswith(folder) for row in self._forbidden[action])
@@ -94,15 +95,16 @@ def _refusal(action: Action, subject: str) -> MissingPrivilege:
 
 
 class RestrictedOwner(NamedTuple):
-    """Takes the place of the node as the owner of a `config.*` call, and offers no way around the restrictions."""
+    """Stands in for the node as the owner of a `config.*` call, and offers no way around the restrictions."""
 
     config: RestrictedConfig
 
 
 class RestrictedConfig:
-    """The part of `Config` that the calls use, within `KeyRights`.
+    """The subset of `Config` that socket calls use, restricted by `KeyRights`.
 
-    It does not inherit from `Config`, so a new call fails for restricted clients until it has a method here.
+    It deliberately does not inherit from `Config`, so that a new call fails for restricted clients until it has a
+    method here.
     """
 
     def __init__(self, config: Config, rights: KeyRights) -> None:
@@ -110,7 +112,7 @@ class RestrictedConfig:
         self._host = config._host  # noqa: SLF001
         self._rights = rights
         self.local = _RestrictedLocal(config, rights)
-        # These reveal no value and change no key.
+        # These methods neither reveal values nor change keys.
         self.arevision = config.arevision
         self.revision = config.revision
         self.revision_at = config.revision_at
@@ -203,7 +205,7 @@ class RestrictedConfig:
 
 
 class _RestrictedLocal:
-    """`Config.local` within `KeyRights`."""
+    """`Config.local`, restricted by `KeyRights`."""
 
     def __init__(self, config: Config, rights: KeyRights) -> None:
         self._local = config.local

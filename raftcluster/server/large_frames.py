@@ -1,8 +1,8 @@
-"""Decodes the large frames of clients without holding up the others.
+"""Decodes a client's large frames without holding up other clients.
 
-One byte of msgpack can stand for an empty list, which takes 70 bytes and 0.4 us to build. So a frame of 10 MiB could
-cost the node 770 MB and 4 s. A large frame is therefore decoded on a thread, which lets the other threads run between
-two containers, and stops at `FRAME_CONTAINERS`.
+One byte of msgpack can encode an empty list, which takes 70 bytes and 0.4 us to build, so a 10 MiB frame could cost the
+node 770 MB and 4 s. A large frame is therefore decoded on a separate thread, which lets other threads run between
+containers and stops at `FRAME_CONTAINERS`.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal import limits
 
 LARGE_FRAME_BYTES: Final = limits.WORKER_FRAME_BYTES // 4
-"""A longer frame is large. Clients put only one message into such a frame."""
+"""Size above which a frame counts as large. Clients put only one message in such a frame."""
 FRAME_CONTAINERS: Final = LARGE_FRAME_BYTES
-"""A frame may have this many lists and dicts, which any frame that is not large keeps to."""
+"""Maximum number of lists and dicts in a frame. Only a large frame can exceed it."""
 
 
 class LargeFrame(NamedTuple):
@@ -27,11 +27,11 @@ class LargeFrame(NamedTuple):
 
     messages: list[Value]
     has_surrogates: bool = False
-    """True if the arguments of a message came in the form of `codec.pack_with_surrogates`. They are unpacked."""
+    """True if a message's arguments arrived in `codec.pack_with_surrogates` format. They are already unpacked."""
 
 
 class RefusedCall(NamedTuple):
-    """The only call of a frame, and why it is not executed. The connection stays usable."""
+    """A frame's only call, with the reason why it is not executed. The connection remains usable."""
 
     number: int
     error: RaftclusterError
@@ -40,7 +40,7 @@ class RefusedCall(NamedTuple):
 def decode(body: bytes, takes_any_size: Callable[[str], bool]) -> LargeFrame | RefusedCall:
     """Decode a frame. Raises `FrameError` if it is malformed.
 
-    `takes_any_size(name)` tells whether a call is exempt from `FRAME_CONTAINERS` if it is alone in its frame.
+    `takes_any_size(name)` returns whether a call is exempt from `FRAME_CONTAINERS` when it is alone in its frame.
     """
     call = _only_call(body)
     budget = ContainerBudget(None if call is not None and takes_any_size(call.method) else FRAME_CONTAINERS)
@@ -62,12 +62,12 @@ def decode(body: bytes, takes_any_size: Callable[[str], bool]) -> LargeFrame | R
             raise
     text = f"the arguments of {call.method:.80} have more than {FRAME_CONTAINERS} lists and dicts"
     refusal = Rejected(text, subject=call.method[:80], remedy="send less at once")
-    refusal.code = "value-too-large" if call.method.startswith("config.") else "too-large"  # As the call itself would.
+    refusal.code = "value-too-large" if call.method.startswith("config.") else "too-large"  # The call's own error code.
     return RefusedCall(call.number, refusal)
 
 
 def _only_call(body: bytes) -> CallRequest | None:
-    """Return the number and the name of the call if the frame has exactly one message, and otherwise None."""
+    """Return the call's number and name if the frame has exactly one message, or None otherwise."""
     try:
         return request([*codec.unpack_head(body, lengths=(1, 4), scalars=2), None, None])
     except FrameError:

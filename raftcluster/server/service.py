@@ -1,4 +1,4 @@
-"""A node with its sockets and its web server. `raftcluster.Service` is this class with the mail extensions."""
+"""A node with its sockets and its web server. `raftcluster.Service` is `CoreService` plus the mail extensions."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ NodeT = TypeVar("NodeT", bound=CoreNode)
 
 LOOK_SECONDS: Final = 0.5
 READY_SECONDS: Final = 10.0
-"""An extension may wait this long for a quorum before it listens."""
+"""How long an extension may wait for a quorum before it starts listening."""
 
 
 class CoreService(ABC, Generic[NodeT]):
-    """Starts a node and its servers on entry of `with`, and stops them on exit. A subclass says how the node opens."""
+    """A context manager that runs a node and its servers. Subclasses define how the node is opened."""
 
     node: NodeT
-    """The running node, from entry on."""
+    """The running node. Available once the `with` block has been entered."""
 
     def __init__(
         self,
@@ -67,7 +67,10 @@ class CoreService(ABC, Generic[NodeT]):
         dedicated: bool,
         give_up_vote: bool,
     ) -> None:
-        """`join` is `raftcluster.join` with the program's own arguments. The others are those of `Service`."""
+        """Store the settings, without starting anything.
+
+        `join` is `raftcluster.join` with the application's own arguments bound. See `Service` for the other arguments.
+        """
         self._path = Path(path)
         self._pid = 0
         self._workers = workers
@@ -112,9 +115,9 @@ class CoreService(ABC, Generic[NodeT]):
                 malloc.lean()
                 starting.enter_context(malloc.rare_collections())
             probes = starting.enter_context(ExitStack())
-            if self._has_formed:  # `/live` has succeeded already, so silence would now count as a failure.
+            if self._has_formed:  # `/live` has already succeeded, so not answering would now count as a failure.
                 self._answer_probes(probes)
-            vote_due = time.monotonic() + PROMOTION_SECONDS  # A wait for a quorum counts towards this time.
+            vote_due = time.monotonic() + PROMOTION_SECONDS  # Time spent waiting for a quorum counts toward this.
             self.node = self._open_node()
             starting.callback(self.node.close)
             with self.node.supervision.adopting():
@@ -128,7 +131,7 @@ class CoreService(ABC, Generic[NodeT]):
             # An administrator may stop another member once this service has started, so this node must vote by then.
             self.node.own_vote.wait(vote_due, lambda: self.node.closed or not self._stop.empty())
             self._is_started = True
-            if self._gives_up_vote:  # This comes first at the stop, so the servers answer while it lasts.
+            if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
             if self._supervisor is not None:
                 self._supervisor.notify("READY=1")
@@ -138,7 +141,8 @@ class CoreService(ABC, Generic[NodeT]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # In a fork, everything belongs to the parent. At the exit, Python has stopped the threads that would close it.
+        # In a forked child, everything belongs to the parent. At interpreter exit, the threads needed for closing have
+        # already been stopped.
         if os.getpid() == self._pid and not sys.is_finalizing():
             log.info("stopping")
             self._running.close()
@@ -148,12 +152,12 @@ class CoreService(ABC, Generic[NodeT]):
     def form(self) -> bool:
         """With a `roster` and an empty directory, wait until this host has founded or joined the cluster.
 
-        Entering a `with` block waits in the same way. Meanwhile the service tells systemd that it has started, so that
-        the units which are ordered after it, such as the mail server, do not wait. The control socket and the web
-        server say what the host waits for.
+        Entering a `with` block waits in the same way. While waiting, the service tells systemd that it has started, so
+        that units ordered after it, such as the mail server, are not held up. The control socket and the web server
+        report what the host is waiting for.
 
         Returns:
-            True when the directory has a node, and False after `stop`.
+            True once the directory has a node, or False after `stop`.
         """
         if self._roster is None or not is_empty(self._path):
             return True
@@ -175,14 +179,14 @@ class CoreService(ABC, Generic[NodeT]):
         return self._has_formed
 
     def stop(self) -> None:
-        """End `wait`. This may be called in a signal handler."""
+        """Make `wait` return. Safe to call from a signal handler."""
         self._stop.put(True)
 
     def wait(self, deadline: float = math.inf) -> bool:
-        """Wait until the service is to end, for at most `deadline` seconds.
+        """Wait until the service should shut down, for at most `deadline` seconds.
 
         Returns:
-            True after `stop`, or when the node was destroyed with its cluster. False when the time has passed.
+            True after `stop`, or when the node was destroyed with its cluster. False on timeout.
 
         Raises:
             RaftclusterError: The node has failed with this error.
@@ -199,7 +203,7 @@ class CoreService(ABC, Generic[NodeT]):
         return True
 
     def _answer_while_waiting(self, answering: ExitStack) -> None:
-        """Start the servers that say what this host waits for; `answering` will close them."""
+        """Start the servers that report what this host is waiting for. `answering` will close them."""
         sockets = {group_socket(self._path, right): group for right, group in self._groups.items() if group is not None}
         for path, group in {self._path / CONTROL: None, **sockets}.items():
             server = WaitingServer(path, lambda: self._waiting, group)
@@ -208,7 +212,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._answer_probes(answering)
 
     def _answer_probes(self, answering: ExitStack) -> None:
-        """Answer the probes in place of the node's web server, until `answering` is closed."""
+        """Answer health probes in place of the node's web server, until `answering` is closed."""
         if self._web_address is not None:
             with _needing_web_extra():
                 from raftcluster.server.web.waiting import answering_probes
@@ -216,7 +220,7 @@ class CoreService(ABC, Generic[NodeT]):
             answering.enter_context(answering_probes(self._web_address, lambda: self._waiting))
 
     def _start_servers(self, starting: ExitStack, probes: ExitStack) -> None:
-        """Start the servers of the core; `starting` will close them. The control socket comes first, for `status`."""
+        """Start the core's servers, the control socket first so that `status` works. `starting` will close them."""
 
         def start(server: CallServer | WebServer) -> None:
             server.start()
@@ -224,7 +228,7 @@ class CoreService(ABC, Generic[NodeT]):
 
         start(ControlServer(self.node, self._path / CONTROL, self._status))
         for right, group in self._groups.items():
-            group_socket(self._path, right).unlink(missing_ok=True)  # A crash may have left one of a former group.
+            group_socket(self._path, right).unlink(missing_ok=True)  # A crash may have left a stale socket behind.
             if group is not None:
                 start(GroupServer(self.node, self._path, right, group, self._status))
         if self._web_address is not None:
@@ -265,7 +269,7 @@ class CoreService(ABC, Generic[NodeT]):
 
 @contextmanager
 def _needing_web_extra() -> Iterator[None]:
-    """Raise `Refusal` with the remedy if an import in the block fails."""
+    """Convert a missing module in the block to a `Refusal` that explains how to install the `web` extra."""
     try:
         yield
     except ModuleNotFoundError as error:

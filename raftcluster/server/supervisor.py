@@ -1,4 +1,4 @@
-"""Reports to systemd (sd_notify), so that it starts the units that need this node only when its sockets listen."""
+"""Notifies systemd (sd_notify), so that it starts dependent units only once this node's sockets are listening."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ log = logging.getLogger("raftcluster.service")
 
 
 class Supervisor:
-    """The service manager at $NOTIFY_SOCKET, if there is one. Any thread may use it."""
+    """The service manager at $NOTIFY_SOCKET, if there is one. Thread-safe."""
 
     def __init__(self) -> None:
-        # Commands that the node runs shall not report in its name.
+        # Remove the variable, so that child processes cannot send notifications on the node's behalf.
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
 
     def notify(self, state: str) -> None:

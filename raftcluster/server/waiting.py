@@ -13,20 +13,20 @@ from raftcluster.server.client_connection import ClientConnection
 
 
 class WaitingServer(CallServer):
-    """Answers every client with `NotRunning`, whose text says what the host waits for.
+    """Answers every client with a `NotRunning` error that explains what the host is waiting for.
 
-    Scripts that wait for the node see the same error and exit code as they do without a socket.
+    Scripts that wait for the node see the same error and exit code as they would without a socket.
     """
 
     speaks_first = False
 
     def __init__(self, path: Path, waiting: Callable[[], Waiting], group: str | int | None = None) -> None:
-        """`group` (name or id) may connect besides the owner and root."""
+        """Set up the server. `group` (a name or an id) may connect in addition to the owner and root."""
         super().__init__(None, path, {}, "control", int(group) if group and str(group).isdecimal() else group)
         self._waiting = waiting
 
     def start(self) -> None:
-        """Create the socket, and let its group pass through the data directory. Raises as `CallServer.start` does."""
+        """Create the socket, and let its group traverse the data directory. See `CallServer.start` for errors."""
         super().start()
         if self._group is not None:
             directory = Path(self.path).parent
@@ -37,5 +37,5 @@ class WaitingServer(CallServer):
         return {}
 
     def refusal(self, connection: ClientConnection) -> NotRunning:
-        """Return the error that says what the host waits for."""
+        """Return the error that explains what the host is waiting for."""
         return NotRunning(f"this host has no node yet, and is {self._waiting().text}", subject=self.path)

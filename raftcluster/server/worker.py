@@ -1,4 +1,4 @@
-"""The client of the worker socket, with the calls of the core."""
+"""The client side of the worker socket, with the core's calls."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from raftcluster.server.api import NodeApi, RemoteProposer
 
 
 class CoreWorker(NodeApi, Closing):
-    """The part of `Worker` that every cluster has."""
+    """The part of `Worker` that works with every cluster."""
 
     config: WorkerConfig
 
@@ -35,8 +35,8 @@ class CoreWorker(NodeApi, Closing):
     ) -> None:
         super().__init__(path, timeout)
         self._patience = patience
+        # Only the first connection is used. Threads that race to make the first call may append unused ones.
         self._connections: list[NodeConnection] = []
-        """The first one is the worker's. Threads that make their first calls at the same time add unused ones."""
         self._closed = False
         self.config = WorkerConfig(self)
         self._callbacks = Followers()
@@ -45,13 +45,13 @@ class CoreWorker(NodeApi, Closing):
         forks.on_fork(self, CoreWorker._on_fork)
 
     def _on_fork(self) -> None:
-        """Start afresh in the child of a fork, which has none of the parent's threads."""
+        """Reset the state in a forked child, which has none of the parent's threads."""
         self._callbacks = Followers()
         if self._connections:
             self._connections = []
             self._lease_host.detach()
             self._lease_host = WorkerLeaseHost(self)
-            # The object stays, because a fork in C may only be noticed within a call of `worker.lease`.
+            # Reinitialize in place, because a fork from C may be noticed only during a call on `worker.lease`.
             Leases.__init__(self.lease, self._lease_host, RemoteLines(self, lease.NAME))
             self.config.on_fork()
 
@@ -78,40 +78,40 @@ class CoreWorker(NodeApi, Closing):
         return str(self.about()["name"])
 
     def about(self) -> dict[str, Value]:
-        """Return the node's `id` and `name`, and the facts that its extensions give to workers.
+        """Return the node's `id` and `name`, and the facts that its extensions provide to workers.
 
         Raises:
-            NotRunning: The node has not answered within the worker's patience.
+            NotRunning: The node did not answer within the worker's `patience`.
         """
         return self.connection().wait_about(self.patience())
 
     def propose(
         self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
-        """Have the cluster apply a command of one of the program's own state machines, as `Node.propose` does.
+        """Replicate a command to one of the application's own state machines, as `Node.propose` does.
 
-        The command takes effect once, even if the worker must repeat it after a lost connection.
+        The command takes effect only once, even if the worker has to retry it after a lost connection.
 
         Args:
             machine: The name of the state machine.
             command: The command, made of plain values.
-            id: The request id, which is a UUID or 16 bytes. By default a new one is made.
-            deadline: The seconds to wait for the result.
+            id: The request id, which is a UUID or 16 bytes. By default, a new one is generated.
+            deadline: How long to wait for the result, in seconds.
 
         Returns:
             The result of the machine's `apply`.
 
         Raises:
-            Rejected: The machine has rejected the command, or takes no commands of workers.
-            Unavailable: The command was not carried out.
-            OutcomeUnknown: The command may or may not have been carried out.
+            Rejected: The machine rejected the command, or does not accept commands from workers.
+            Unavailable: The command was not applied.
+            OutcomeUnknown: The command may or may not have been applied.
         """
         return self.request("propose", {"machine": machine, "command": command, "deadline": deadline}, from_uuid(id))
 
     async def apropose(
         self, machine: str, command: Value, *, id: bytes | UUID | None = None, deadline: float = limits.CALL_SECONDS
     ) -> Value:
-        """Do as `propose` does, from asyncio."""
+        """The asyncio version of `propose`."""
         return await self.arequest(
             "propose", {"machine": machine, "command": command, "deadline": deadline}, from_uuid(id)
         )
@@ -125,27 +125,29 @@ class CoreWorker(NodeApi, Closing):
         id: bytes | UUID | None = None,
         deadline: float = limits.CALL_SECONDS,
     ) -> None:
-        """Do as `propose` does, without waiting for the result.
+        """Send a command like `propose`, without waiting for the result.
 
-        `callback(value, error)` gets the result or the error. It runs on the connection's thread, so it must not block.
+        `callback(value, error)` receives the result or the error. It runs on the connection's thread, so it must not
+        block.
         """
         RemoteProposer(self).submit(machine, command, callback, id=from_uuid(id), deadline=deadline)
 
     def on_leader(self, callback: Callable[[str | None], object]) -> LeaderCallback:
         """Call `callback` whenever the leader changes, as `Node.on_leader` does.
 
-        While the node is down, there is no leader. The calls continue after its restart.
+        While the node is down, the callback is told that there is no leader. The calls continue after the node
+        restarts.
         """
-        self.connection()  # A closed worker is refused now, not on that thread.
+        self.connection()  # If the worker is closed, fail here rather than on the callback's thread.
         return self._callbacks.add(LeaderCallback(lambda: self.stream("leaders.watch"), callback))
 
     def close(self) -> None:
         """Disconnect from the node. Pending calls fail, and leases expire. Calling it again does nothing.
 
-        If the node answers, it first gets the entries of the mail log and the counts that it has missed.
+        If the node is responding, any undelivered mail log entries and counts are sent to it first.
 
         Raises:
-            Rejected: It is called in a callback, whose thread would wait for itself.
+            Rejected: The call was made in a callback, whose thread would wait for itself.
         """
         forks.notice()
         for connection in self._connections:
@@ -162,7 +164,7 @@ class CoreWorker(NodeApi, Closing):
             backlog.on_closed()
         self.config.close()
 
-    # ---- For `NodeClient`
+    # ---- Implementation of `NodeClient`
 
     def connection(self) -> NodeConnection:
         """Return the worker's connection. Raises `Unavailable` after `close`."""
@@ -170,7 +172,7 @@ class CoreWorker(NodeApi, Closing):
         if not self._connections:
             self._connections.append(NodeConnection(self._socket_path, reconnects=True))
             WorkerBacklog.of(self._connections[0]).attach(self._connections[0])
-        if self._closed:  # This comes second, so that `close` finds every connection that is handed out.
+        if self._closed:  # Checked second, so that `close` finds every connection that is handed out.
             raise Unavailable("the worker was closed", subject=self.path)
         return self._connections[0]
 
@@ -178,7 +180,7 @@ class CoreWorker(NodeApi, Closing):
         """Keep the connection for the next call."""
 
     def patience(self, seconds: float | None = None) -> float:
-        """Return the patience that the worker was given, or else the time until the call's deadline."""
+        """Return how long to wait for a node that is down: the worker's `patience`, or else the call's timeout."""
         if self._patience is not None:
             return self._patience
         return limits.CALL_SECONDS if seconds is None else seconds

@@ -1,11 +1,11 @@
 """The web server: the status page, metrics for Prometheus, and `live` and `ready` for load balancers.
 
-Begin with `routes`, which has the addresses and their rights; `server` listens. Only these two and `metrics` need the
-extra `web`. `page/` is what the browser runs: it asks for `Node.overview` every two seconds. Extensions add addresses,
-metrics and parts of the page; `page_files` puts the page together.
+Start reading at `routes`, which defines the URL paths and their access rights; `server` is the listener. Only these two
+modules and `metrics` need the `web` extra. `page/` is the code that the browser runs, which polls `Node.overview` every
+two seconds. Extensions add routes, metrics and parts of the page, and `page_files` assembles the page.
 
-1. The status is read through a `Reading`, so many clients cost the node as much as one.
-2. The page's files are constant. Values reach the browser as JSON, and the scripts insert them as text.
-3. Only routes of extensions change the cluster. The token travels in a header that no browser adds by itself, so
-   another site cannot use it.
+1. The status is cached in a `Reading`, so many clients cost the node no more than one.
+2. The page's files are static. Values reach the browser as JSON, and the scripts insert them as text.
+3. Only the extensions' routes change the cluster. The token is sent in a header that browsers never add automatically,
+   so another site cannot use it.
 """

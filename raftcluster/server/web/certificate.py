@@ -1,7 +1,7 @@
 """The web server's certificate.
 
-The node's own one will not do: it has no host name, and its root changes with every generation. So the server signs one
-itself, which the operator may replace. Clients may show a member's certificate.
+The node's own certificate is unsuitable: it has no host name, and its root changes with every generation. The server
+therefore creates a self-signed certificate, which the operator may replace. Clients may present a member's certificate.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftcluster.node.node import CoreNode
 from raftcluster.transport import certificates, tls
 
 WEB_PEM_BYTES: Final = 1 * MIB
-"""The file of the web server's certificates may be this large, and so may that of its key."""
+"""Maximum size of the web server's certificate file, and of its key file."""
 
 
 log = logging.getLogger("raftcluster.web")
@@ -30,10 +30,10 @@ _REMEDY: Final = "give a certificate and its unencrypted key as PEM, or remove b
 
 
 class WebCertificate:
-    """A TLS context that follows the two files and the cluster's roots. Only one thread may use it at a time."""
+    """A TLS context that tracks the certificate file, the key file and the cluster's roots. Not thread-safe."""
 
     def __init__(self, node: CoreNode, host: str) -> None:
-        """Create the files for `host` and the node's names, unless they exist. Raises `Refusal`."""
+        """Load the files, first creating any that are needed for `host` and the node's names. Raises `Refusal`."""
         self._node = node
         self._files = node.directory.path / CERTIFICATE, node.directory.path / KEY
         if not exists(self._files[0]):
@@ -47,7 +47,7 @@ class WebCertificate:
         self._load()
 
     def refresh(self) -> None:
-        """Take up changes. The context stays while the files are unusable, such as when only one is copied yet."""
+        """Reload after a change. Keeps the old context while the files are unusable, such as midway through a copy."""
         try:
             self._load()
             self._trouble = ""

@@ -1,11 +1,11 @@
-"""Links to the help desk that every member accepts, and that can be listed and withdrawn one by one.
+"""Help desk links that every member accepts, and that can be listed and withdrawn individually.
 
-The token of a link is `desk.ID.SECRET`. The key `help-desk/links/ID` of the configuration has the holder's name, the
-expiry and a hash of the token. So the audit trail shows who has issued or withdrawn it, and a node of release 0.2
-replicates it without knowing it. Such a node accepts only the tokens that it has signed itself: see `tokens`.
+A link's token has the form `desk.ID.SECRET`. The configuration key `help-desk/links/ID` stores the holder's name, the
+expiry and a hash of the token. As a result, the audit trail shows who issued or withdrew the link, and a node of
+release 0.2 replicates it without understanding it. Such a node accepts only tokens that it signed itself; see `tokens`.
 
-Going back in time revives no link. Only the first version of a key counts, so `config rollback` does not; and the value
-names the cluster's id, which a restore or a recovery changes.
+Restoring an earlier state never revives a link. `config rollback` does not, because only the first version of a key
+counts. A restore or a recovery does not, because the value includes the cluster's id, which both of them change.
 """
 
 from __future__ import annotations
@@ -29,32 +29,32 @@ if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
 
 LINK_CHANGE_SECONDS: Final = 5.0
-"""A change of the links waits this long for a quorum, which outlasts an election."""
+"""How long a change to the links waits for a quorum. Longer than an election."""
 
 PREFIX: Final = ACCESS_LINKS
 REVOKED: Final = "web/links-revoked"
-"""While this file exists, the node refuses the links that were issued up to the time in it, in milliseconds."""
+"""While this file exists, the node refuses links issued up to the time that it contains, in milliseconds."""
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")
 
 log = logging.getLogger("raftcluster.web")
 
 
 class DeskLink(NamedTuple):
-    """What the cluster knows of a link."""
+    """A help desk link as the cluster stores it."""
 
     id: str
     name: str
     """The holder's name."""
     expires: int
-    """The end of the link, in seconds since the epoch."""
+    """When the link expires, in seconds since the epoch."""
     issued: int
-    """The cluster time of the issue, in milliseconds."""
+    """The cluster time at which the link was issued, in milliseconds."""
     author: str
     digest: str
 
 
 def issue(node: CoreNode, name: str, expires: int, author: str) -> dict[str, Value]:
-    """Store a new link, and return its `id` and its `token`. Raises as `Config.set` does."""
+    """Store a new link, and return its `id` and its `token`. Raises the same errors as `Config.set`."""
     link_id = secrets.token_hex(6)
     token = f"desk.{link_id}.{secrets.token_hex(20)}"
     value: Value = {"name": name, "expires": expires, "cluster": _cluster(node), "sha256": _digest(token)}
@@ -65,12 +65,12 @@ def issue(node: CoreNode, name: str, expires: int, author: str) -> dict[str, Val
 
 
 def is_link(token: str) -> bool:
-    """Return True if the token has the form of a link's, whether it is valid or not."""
+    """Return True if the token has the format of a link token, whether or not it is valid."""
     return _TOKEN.fullmatch(token) is not None
 
 
 def holder(node: CoreNode, token: str) -> str | None:
-    """Return the name of the holder of a valid link, or else None. This reads the node's tables, and may wait."""
+    """Return the name of a valid link's holder, or None. Reads the node's tables, and may block."""
     parts = _TOKEN.fullmatch(token)
     link = _read(node, PREFIX + parts[1]) if parts else None
     if link is None or link.issued <= _revoked_until(node):
@@ -79,16 +79,16 @@ def holder(node: CoreNode, token: str) -> str | None:
 
 
 def listed(node: CoreNode) -> list[dict[str, Value]]:
-    """Return the valid links, oldest first: see `Client.desk_links`."""
+    """Return the valid links, oldest first. See `Client.desk_links`."""
     return [_public(link) for link in _valid(node)]
 
 
 def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -> dict[str, Value]:
-    """End the link with this id at all members: see `Client.withdraw_desk_link`."""
+    """Withdraw the link with this id on all members. See `Client.withdraw_desk_link`."""
     _catch_up(node)
     found = next((each for each in _valid(node) if each.id == link), None)
     if found is None:
-        # The argument is not repeated, because it may be the secret link itself.
+        # Do not echo the argument, because it may be the secret link itself.
         raise Rejected("no valid link has this id", subject="link", remedy="raftcluster web links lists the ids")
     said = f"the help desk's link for {found.name} is withdrawn" + (f": {reason}" if reason else "")
     node.config.delete(PREFIX + found.id, author=author, reason=said, deadline=LINK_CHANGE_SECONDS)
@@ -96,7 +96,7 @@ def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -
 
 
 def withdraw_all(node: CoreNode, author: str) -> int:
-    """End all links, and return their number. If that fails for want of a quorum, this node refuses them anyway."""
+    """Withdraw all links, and return their number. If that fails without a quorum, this node still refuses them."""
     until = max([int(time.time() * 1000), _revoked_until(node), *(link.issued for link in _valid(node))])
     node.directory.write(REVOKED, str(until).encode())
     _catch_up(node)
@@ -113,7 +113,7 @@ def _catch_up(node: CoreNode) -> None:
 
 
 def _remove_ended(node: CoreNode, author: str) -> None:
-    """Delete the keys of links that are no longer valid. After a failure, the next issue tries again."""
+    """Delete the keys of links that are no longer valid. After a failure, the next `issue` retries."""
     try:
         ended = [key for key in node.config.keys(PREFIX) if _read(node, key) is None]
         _delete(node, ended, author, "these links of the help desk have ended")
@@ -139,7 +139,7 @@ def _read(node: CoreNode, key: str) -> DeskLink | None:
         return None
     match entry.value:
         case {"name": str(name), "expires": int(expires), "cluster": cluster, "sha256": str(digest)}:
-            # `config set` can store any value here, so the limits of an issue are applied again.
+            # `config set` can store any value here, so recheck the limits that apply when a link is issued.
             is_in_time = 0 < expires - time.time() <= (limits.WEB_CERTIFICATE_DAYS + 1) * 86_400
             if cluster == _cluster(node) and is_in_time and name.isprintable():
                 return DeskLink(key.removeprefix(PREFIX), name, expires, entry.time, entry.author, digest)

@@ -1,6 +1,6 @@
 """One node's metrics for Prometheus.
 
-They are read at a scrape and never registered, because a process may have several nodes.
+They are collected at scrape time and never registered globally, because a process may have several nodes.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4"
 
 
 def scrape(node: CoreNode, status: NodeStatus) -> bytes:
-    """Return the metrics in the text format. Any thread but the tick thread may call this.
+    """Return the metrics in Prometheus's text format. May be called from any thread except the tick thread.
 
-    Raises `Unavailable` if the node does not answer.
+    Raises `Unavailable` if the node does not respond.
     """
     return generate_latest(_Scrape(node, status))
 

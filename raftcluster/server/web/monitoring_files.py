@@ -40,7 +40,7 @@ _PLOTS: Final = (
 
 
 def rules_with(added: Sequence[str]) -> str:
-    """Return the rule file with the `added` rules, each text of which is a list in YAML."""
+    """Return the rule file including the `added` rules. Each string in `added` is a YAML list."""
     core = (files("raftcluster.server.web") / "rules.yml").read_text("utf-8")
     return core.replace(_PLACE_OF_RULES, textwrap.indent("\n".join(added), _RULE_INDENT))
 

@@ -1,4 +1,4 @@
-"""The constant files of the status page, put together from `page/` and the parts that the extensions bring."""
+"""The static files of the status page, assembled from `page/` and the parts that the extensions provide."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftcluster.extension import PagePart, Route
 
 
 def core_files(parts: Mapping[str, PagePart]) -> dict[str, Route]:
-    """Return the page's own files by their paths. `parts` has the part of each extension, by its name."""
+    """Return the page's own files by URL path. `parts` maps each extension's name to its part of the page."""
     return {
         "/": _constant("text/html", _markup(parts)),
         "/page.css": _constant("text/css", _read("page.css")),
@@ -43,7 +43,7 @@ def _markup(parts: Mapping[str, PagePart]) -> str:
 
 
 def _stem(name: str) -> str:
-    """Return an extension's name as it stands in an address."""
+    """Return an extension's name, quoted for use in a URL."""
     return quote(name, safe="")
 
 

@@ -1,4 +1,4 @@
-"""The condition for sending checks to a node."""
+"""Readiness: whether checks should be sent to a node."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from raftcluster.status import NodeStatus
 
 
 def obstacle(status: NodeStatus) -> str:
-    """Return why this node is not ready, or an empty text if it is. The text is public, so it has no names.
+    """Return why this node is not ready, or an empty string. The text is public, so it contains no names.
 
-    A ready node is fit, as one whose health is OK. The other reasons are no faults, but checks should go elsewhere.
+    A ready node must be fit, like a node whose health is OK. The other reasons are not faults, but they mean that
+    checks should go elsewhere.
     """
     if reason := unfit_reason(status):
         return reason

@@ -1,6 +1,6 @@
-"""The web server's addresses, and the rights that each needs.
+"""The web server's routes, and the access rights that each one requires.
 
-All this runs on the web server's event loop, except for the function of a `Reading`, which has a thread of its own.
+Everything here runs on the web server's event loop, except for the function of a `Reading`, which has its own thread.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from raftcluster.server.web.readiness import obstacle
 from raftcluster.status import NodeStatus
 
 WEB_STATUS_SECONDS: Final = 0.5
-"""Probes and scrapes get a status of up to this age, which bounds their cost."""
+"""Maximum age of the cached status for probes and scrapes. Caching bounds their cost."""
 WEB_OVERVIEW_SECONDS: Final = 1.0
-"""The status page gets an overview of up to this age, which bounds its cost."""
+"""Maximum age of the cached overview for the status page. Caching bounds the page's cost."""
 
 
 HEADERS: Final = {
@@ -42,7 +42,7 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
 }
 TOKEN_HEADER: Final = "X-Raftcluster-Token"
-"""The page sends its token in this header, because a reverse proxy may need `Authorization` for a password."""
+"""The header in which the page sends its token. A reverse proxy may need `Authorization` for a password."""
 _ISSUED_BY: Final = {
     tokens.PAGE: "raftcluster web token",
     tokens.METRICS: "raftcluster web token --metrics",
@@ -51,7 +51,7 @@ _ISSUED_BY: Final = {
 
 
 def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]:
-    """Return the addresses of the core and of the extensions, by their paths. Raises `Rejected` for one used twice."""
+    """Return the routes of the core and the extensions by path. Raises `Rejected` if a path is used twice."""
     own = Reading(status, WEB_STATUS_SECONDS)
     scrape = Reading(lambda: metrics.scrape(node, status()), WEB_STATUS_SECONDS)
     overview = Reading(lambda: _overview(node, status()), WEB_OVERVIEW_SECONDS)
@@ -59,7 +59,7 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
     async def probe(find_fault: Callable[[NodeStatus], str], word: str) -> str:
         try:
             fault = find_fault(await own.get())
-        except RaftclusterError:  # Its text is not for the public.
+        except RaftclusterError:  # The error's text must not be made public.
             fault = "the node does not answer"
         if fault:
             raise Unavailable(f"not {word}: {fault}")
@@ -87,12 +87,12 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
 
 
 class Visitor(NamedTuple):
-    """What a request has proved about its sender."""
+    """The authenticated identity of a request's sender."""
 
     scope: str | None = None
-    """The scope of its token; None without a valid one."""
+    """The scope of the request's token, or None without a valid token."""
     name: str = ""
-    """The name of the holder of a help desk's token."""
+    """The holder's name, for a help desk token."""
 
 
 class RouteHandler(RequestHandler):
@@ -107,7 +107,7 @@ class RouteHandler(RequestHandler):
             self.set_header(name, value)
 
     def compute_etag(self) -> None:
-        """Nothing is cached."""
+        """Disable ETags, because nothing is cached."""
 
     def write_error(self, status_code: int, **kwargs: Any) -> None:
         self.write(
@@ -135,7 +135,7 @@ class RouteHandler(RequestHandler):
                 self._refuse(401, f"no valid token: run {_ISSUED_BY[route.scopes[0]]} on this host")
         except RaftclusterError as error:
             self._refuse(422 if is_post and isinstance(error, Rejected) else 503, str(error))
-        except asyncio.CancelledError:  # The server closes; Tornado would log it as a fault.
+        except asyncio.CancelledError:  # The server is closing; Tornado would log this as an error.
             self._refuse(503, "the node stops")
 
     head = post = get
@@ -156,7 +156,7 @@ class RouteHandler(RequestHandler):
         if desk_links.is_link(token):
             try:
                 name = await in_thread(desk_links.holder, self._node, token)
-            except RaftclusterError as error:  # Its text is not for the public.
+            except RaftclusterError as error:  # The error's text must not be made public.
                 raise Unavailable("This server cannot check the link now. Try again in a minute.") from error
             return Visitor() if name is None else Visitor(tokens.DESK, name)
         scope = tokens.scope_of(token, tokens.secret(self._node), time.time())
@@ -171,8 +171,8 @@ def _overview(node: CoreNode, status: NodeStatus) -> str:
     overview = node.overview()
     for member in overview["members"]:
         if member["id"] == node.id:
-            member["status"] = status  # It has the keys of the servers, too.
-    # A member that is cut off from the leader may know other alarms than the rest.
+            member["status"] = status  # This status also has the keys that the servers add.
+    # A member that is cut off from the leader may have different alarms from the rest.
     statuses = [status, *(each["status"] for each in overview["members"] if each["status"])]
     alarms = {each.key: each for one in reversed(statuses) for each in NodeHealth.from_status(one).alarms}
     overview["alarms"] = [each.to_value() for each in sorted(alarms.values(), key=lambda each: each.urgency)]

@@ -1,4 +1,4 @@
-"""The HTTPS listener. It has its own thread and event loop, so no request stands in line with a check."""
+"""The HTTPS listener. It has its own thread and event loop, so web requests never share a queue with checks."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ from raftcluster.status import NodeStatus, WebStatus
 from raftcluster.transport import sockets, tls
 
 WEB_CONNECTIONS: Final = 64
-"""The web server takes this many connections at once. A browser takes up to six."""
+"""Maximum number of concurrent connections. A browser opens up to six."""
 WEB_REQUEST_BYTES: Final = 32 * KIB
-"""The headers of a request may be this large, including the cookies of other programs on the host."""
+"""Maximum size of a request's headers, including the cookies of other programs on the host."""
 WEB_IDLE_SECONDS: Final = 75.0
-"""An idle connection stays open for longer than usual scrape intervals, so that a scrape needs no handshake."""
+"""Idle timeout of a connection. Longer than typical scrape intervals, so that a scrape needs no new handshake."""
 WEB_CERTIFICATE_SECONDS: Final = 1.0
-"""The web server looks for another certificate or root at this interval."""
+"""Interval at which the web server checks for a new certificate or root."""
 
 
 class WebServer:
     """The web server of one node. Any thread may call `start` and `close`, once each."""
 
     def __init__(self, node: CoreNode, listen: tuple[str, int], status: Callable[[], NodeStatus]) -> None:
-        """`status` returns the node's status, with the keys that its servers add."""
+        """Set up the server. `status` returns the node's status, including the keys that its servers add."""
         self._node = node
         self._listen = listen
         self._routes = routes(node, status)
@@ -49,9 +49,9 @@ class WebServer:
             listener = starting.enter_context(open_listener(self._listen))
             self.url = f"https://{sockets.text((host, sockets.bound(listener)[1]))}/"
             self._certificate = WebCertificate(self._node, host)
+            # The status reports a new certificate only once it is served, which is later than when it is loaded.
             self._served_fingerprint = self._certificate.fingerprint
-            """The status names a new certificate only once connections get it, which is later than it is read."""
-            tokens.secret(self._node)  # The disk may be full when the first token is wanted.
+            tokens.secret(self._node)  # Create it now: the disk may be full when the first token is needed.
             self._thread = LoopThread("raftcluster-web")
             starting.callback(self._thread.close)
             self._thread.run(self._open(listener))
@@ -89,7 +89,7 @@ def open_listener(address: tuple[str, int]) -> sockets.Socket:
 
 
 def serve(application: Application, listener: sockets.Socket, context: tls.Context) -> BoundedServer:
-    """Serve the application by HTTPS on the running event loop, within the limits above."""
+    """Serve the application over HTTPS on the running event loop, with this module's limits."""
     server = BoundedServer(
         application,
         ssl_options=context,

@@ -1,8 +1,8 @@
-"""Tokens for the web server: `SCOPE.EXPIRY.SIGNATURE`, signed with a secret of the node.
+"""Tokens for the web server: `SCOPE.EXPIRY.SIGNATURE`, signed with the node's secret.
 
-Tokens are not stored. So one can be issued without a quorum and on a full disk, which is when operators want the page.
-The help desk gets a link that all members accept: see `desk_links`. Only without a quorum does it get a signed token,
-which is the only kind that release 0.2 has. The scope of that one has the holder's name: `desk-HEX`.
+Tokens are not stored, so they can be issued without a quorum and on a full disk, which is when operators need the page.
+The help desk normally gets a link that all members accept; see `desk_links`. Only without a quorum does it get a signed
+token, the only kind that release 0.2 supports. The scope of such a token encodes the holder's name: `desk-HEX`.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
 
 WEB_TOKEN_SECONDS: Final = 12 * 3_600
-"""By default, a token is valid for one shift."""
+"""Default lifetime of a token: one work shift."""
 
 
 DESK_NAME_CHARACTERS: Final = 64
-"""The name of a token's holder may be this long."""
+"""Maximum length of a token holder's name."""
 
 
 SECRET: Final = "web/secret"
@@ -38,7 +38,7 @@ SECRET_BYTES: Final = 32
 PAGE: Final = "page"
 METRICS: Final = "metrics"
 DESK: Final = "desk"
-"""The scope of the tokens that name their holder."""
+"""The scope of help desk tokens, which name their holder."""
 
 log = logging.getLogger("raftcluster.web")
 
@@ -46,7 +46,7 @@ log = logging.getLogger("raftcluster.web")
 def issue(
     node: CoreNode, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
 ) -> dict[str, Value]:
-    """Return a new token and the time at which it expires: see `Client.web_token`."""
+    """Return a new token and the time at which it expires. See `Client.web_token`."""
     if lifetime is None:
         lifetime = None if metrics else WEB_TOKEN_SECONDS
     elif type(lifetime) not in (int, float) or not 0 < lifetime <= limits.WEB_CERTIFICATE_DAYS * 86_400:
@@ -72,7 +72,7 @@ def issue(
 
 
 def revoke(node: CoreNode, *, author: str = "") -> dict[str, Value]:
-    """Invalidate everything that opens this node's web server: see `Client.revoke_web_tokens`."""
+    """Revoke all tokens and links for this node's web server. See `Client.revoke_web_tokens`."""
     _renew_secret(node)
     if not node.has_mail:
         return {"links": 0}
@@ -88,7 +88,7 @@ def _renew_secret(node: CoreNode) -> None:
 
 
 def secret(node: CoreNode) -> bytes:
-    """Return the node's secret. A missing or truncated one is replaced. Raises as `DataDirectory.write` does."""
+    """Return the node's secret, replacing it if missing or truncated. See `DataDirectory.write` for errors."""
     file = node.directory.path / SECRET
     if not exists(file) or file.stat().st_size < SECRET_BYTES:
         _renew_secret(node)
@@ -96,7 +96,7 @@ def secret(node: CoreNode) -> bytes:
 
 
 def scope_of(token: str, secret: bytes, now: float) -> str | None:
-    """Return `PAGE`, `METRICS` or `DESK`, or None for an invalid or expired token."""
+    """Return the token's scope (`PAGE`, `METRICS` or `DESK`), or None if the token is invalid or expired."""
     claim, _, signature = token.rpartition(".")
     if not token.isascii() or not hmac.compare_digest(signature, _signature(secret, claim)):
         return None
@@ -105,7 +105,7 @@ def scope_of(token: str, secret: bytes, now: float) -> str | None:
 
 
 def holder(token: str) -> str:
-    """Return the name in a valid token whose scope is `DESK`."""
+    """Return the holder's name from a valid token whose scope is `DESK`."""
     return bytes.fromhex(token.partition(".")[0].partition("-")[2]).decode()
 
 

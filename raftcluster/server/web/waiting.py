@@ -1,4 +1,4 @@
-"""The web server of a host that has no node yet. It answers the probes, so that nobody restarts a host for waiting."""
+"""The web server of a host that has no node yet. It answers probes, so that a waiting host is not restarted."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftcluster.transport.ports import Identity
 
 @contextmanager
 def answering_probes(listen: tuple[str, int], waiting: Callable[[], Waiting]) -> Iterator[None]:
-    """Answer `/live` with 200 and all else with 503 during the block. Raises as `WebServer.start` does."""
+    """Within the block, answer `/live` with 200 and everything else with 503. See `WebServer.start` for errors."""
     application = Application([(".*", _Handler, {"waiting": waiting})], log_function=lambda _: None)
     with open_listener(listen) as listener, closing(LoopThread("raftcluster-web")) as thread:
         context = _temporary_context()
@@ -35,7 +35,7 @@ def answering_probes(listen: tuple[str, int], waiting: Callable[[], Waiting]) ->
 
 
 def _temporary_context() -> tls.Context:
-    """Return a context whose certificate is not kept, because the lasting one needs the node's name and directory."""
+    """Return a context with a throwaway certificate, since the permanent one needs the node's name and directory."""
     key = certificates.new_key()
     certificate = certificates.self_signed(key, ["localhost"], limits.WEB_CERTIFICATE_DAYS)
     return tls.temporary_web_context(Identity(NO_CLUSTER, NO_CLUSTER, 1, certificate, key))
