@@ -1,9 +1,9 @@
-"""Calls from other processes of the host: how one is described, how it travels, and the caller's end of the socket.
+"""Calls from other processes on the host: their descriptions, the wire protocol, and the client side of the socket.
 
-Begin with `call_table`, which explains how to add a call. A call goes through `node_client` to `node_connection`, which
-chooses one of two ways: `socket_pool` on the caller's thread, or `shared_socket` on a thread of its own. Both follow
-the rules in `conversation`, and use a `node_socket`. `protocol` has the messages. The node's end is in
+Start reading at `call_table`, which explains how to add a call. A call goes through `node_client` to `node_connection`,
+which chooses one of two paths: `socket_pool` on the caller's thread, or `shared_socket` on a background thread. Both
+follow the rules in `conversation`, and use a `node_socket`. `protocol` defines the messages. The node's side is in
 `raftcluster.server`.
 
-Clients and nodes of different releases work together, so calls and fields are added, and never changed.
+Clients and nodes of different releases must interoperate, so calls and fields may be added but never changed.
 """

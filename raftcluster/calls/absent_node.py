@@ -1,4 +1,4 @@
-"""Advice for a caller that finds no node at a socket's path, according to what it finds there instead."""
+"""Advice for a caller that finds no node at a socket path, based on what is there instead."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ _HANGS: Final = "its socket takes connections, so the node hangs, or its host is
 
 
 def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
-    """Return the remedy when nothing answers at `path`. The caller is a worker, or a client of the control socket.
+    """Return the remedy for when nothing answers at `path`.
 
-    The node `is_silent` if a process listens at the socket, but has not said a word.
+    The caller is either a worker or a client of the control socket. `is_silent` means that a process is listening on
+    the socket, but has not sent anything.
     """
     wanted = _WORKER_SOCKET if is_worker else "control.sock in the node's data directory"
     if _NETWORK_ADDRESS.fullmatch(path):
@@ -27,7 +28,7 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
             return f"{_HANGS}; raftcluster status says what to do"
         return f"start the node, and give {wanted}; `Node.open` alone has no sockets"
 
-    from raftcluster.internal.launcher import Launcher, lock_holder  # Workers, which must start quickly, do without it.
+    from raftcluster.internal.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
 
     directory = Path(path).parent
     launcher = Launcher.find(directory)

@@ -1,4 +1,4 @@
-"""The description of one call that other processes can make. The node and its clients read the same description."""
+"""The description of a call that other processes can make, shared by the node and its clients."""
 
 from __future__ import annotations
 
@@ -17,90 +17,93 @@ from raftcluster.internal.request_ids import is_drawing
 
 Run = Callable[..., Any]
 Right = Literal["read", "change"]
-"""The rights that a group of users can have. The group that may change may also read."""
+"""The rights that a group of users can have. `change` implies `read`."""
 
 OnResult = Callable[[Any, RaftclusterError | None], None]
-"""Gets a result and None, or None and an error. It may be called on any thread, and does not block."""
+"""A callback that receives `(result, None)` or `(None, error)`. It may be called on any thread, and does not block."""
 
 _LATE_ANSWER_SECONDS: Final = 0.5
-"""A client waits this much longer than the node does, because the node's own error says more than a timeout."""
+"""How much longer a client waits than the node does, because the node's own error is more useful than a timeout."""
 
 
 class Resumption(NamedTuple):
-    """The way to continue an endless stream on a new connection."""
+    """Describes how to resume an endless stream on a new connection."""
 
     field: str
-    """The field of an item that has its position. The stream is continued with that as its argument `since`."""
+    """The field that holds an item's position. The stream is resumed with that value as its `since` argument."""
     shared: bool = False
-    """True if several items may have one position. The stream then repeats it, and known items are skipped."""
+    """Whether several items may share a position. If so, the stream replays it, and duplicates are skipped."""
     origin: str = ""
-    """The call that returns the position at which the stream begins without `since`."""
+    """The call that returns the position at which the stream starts if `since` is not given."""
 
 
 class Shortcut(NamedTuple):
-    """The way to execute a frequent call without a thread. The arguments of such a call are a list."""
+    """A fast path that executes a frequent call without a thread. The arguments of such a call are a list."""
 
     is_valid: Callable[[Value], bool]
     """Returns True if the arguments are plain values of the right types."""
     submit: Callable[[Any, Value, OnResult], None]
-    """Begins the call, given its owner, the valid arguments and a callback. It runs on the event loop of the socket."""
+    """Starts the call, given its owner, the validated arguments and a callback. Runs on the socket's event loop."""
     to_value: Callable[[Any], Value]
     """Converts a result to plain values."""
     counter: str
     """The key in the socket's statistics under which these calls are counted."""
     probe: Callable[[Any], None]
-    """Tries the call without a client or a lasting effect, given its owner. Raises an exception if it fails."""
+    """Tests the call on its owner, without a client or any lasting effect. Raises an exception on failure."""
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A call that other processes of the host can make on the node's sockets.
+    """A call that other processes on the host can make through the node's sockets.
 
         calls = [Call("quota.usage", run=usage, right="read")]      # in an `Extension`
         worker.call("quota.usage", user="anna")                     # in a worker
 
-    Its arguments and its result are plain values. It runs on a thread of the node, and may wait. A worker that loses
-    its connection repeats the call. The commands in it then count once, as in a `once` block, but other effects do not.
+    Its arguments and its result are plain values. It runs on one of the node's threads, and may block. A worker that
+    loses its connection retries the call. Commands that the call issues are then applied only once, as in a `once`
+    block, but other side effects may be repeated.
 
     Raises:
         Rejected: `right` is unknown, or `run` is an `async def`.
     """
 
     name: str
-    """The name by which clients ask for it. Begin it with the name of your extension and a dot."""
+    """The name that clients use for the call. Prefix it with the name of your extension and a dot."""
     _: KW_ONLY
     run: Run | None = None
-    """The function that executes it, given its owner and the call's arguments by name.
+    """The function that executes the call. It receives the owner, and the call's arguments as keywords.
 
-    The owner is the extension that declares the call. Without `run`, the name is the path of a method of the owner.
+    The owner is the extension that declares the call. Without `run`, `name` is the attribute path of a method of the
+    owner.
     """
     workers: bool = True
-    """True if workers may make it. The node's own user and root always may."""
+    """Whether workers may make the call. The node's own user and root always may."""
     right: Right | None = None
-    """The right that a group needs for it: see `serve --read-group`. With None, no group may make it."""
+    """The right that a group needs for the call (see `serve --read-group`). With None, no group may make it."""
     redact: Callable[[Any], Any] | None = None
-    """Removes the secrets from a result before the group that may only read gets it."""
+    """A function that removes secrets from a result before it is sent to the read-only group."""
     is_stream: bool = False
-    """True if it returns an iterator, whose items a client reads with `stream`. No item may be None."""
+    """Whether the call returns an iterator, whose items a client reads with `stream`. No item may be None."""
 
     # Only the library's own calls have the following fields, since a client must know them in advance.
     api: Callable[..., Any] | None = None
-    """The function that has its parameters, from which a client takes the default deadline."""
+    """The function that defines the call's parameters, from which a client takes the default deadline."""
     resumption: Resumption | None = None
     repeatable: bool = True
-    """True if a client may repeat it after a lost connection: it changes nothing, or only by commands."""
+    """Whether a client may retry the call after a lost connection, because its only effects, if any, are commands."""
     is_brief: bool = False
-    """True if it takes no deadline, and the node needs at most the usual one for it."""
+    """True if the call takes no deadline, and the node completes it within the default one."""
     shortcut: Shortcut | None = None
     run_in_loop: Run | None = None
-    """The twin of `run` for asyncio, with which the socket's event loop executes a read without a thread.
+    """The asyncio version of `run`, with which the socket's event loop executes a read without a thread.
 
-    For a stream it returns an `AsyncIteration`.
+    For a stream, it returns an `AsyncIteration`.
     """
     restrict: Callable[[dict[str, Value], Callable[[Value], Value]], dict[str, Value]] | None = None
-    """Returns the arguments as they count for another user than the node's own and root, or refuses them.
+    """A function that adjusts or refuses the arguments of any user other than root and the node's own user.
 
-    It also gets the function that turns an author whom that user names into the one that is recorded.
+    It returns the arguments to use. Its second argument is a function that maps an author named by that user to the
+    author that is recorded.
     """
 
     def __post_init__(self) -> None:
@@ -137,17 +140,17 @@ class Call:
 
     @property
     def draws_id(self) -> bool:
-        """True if it uses up an id of a `once` block. A call of a program's extension does, as it may be a change."""
+        """True if the call consumes an id of a `once` block. An application's calls do, as they may make changes."""
         return self.api is None or self.name == "propose" or is_drawing(self.api)
 
     @property
     def takes_deadline(self) -> bool:
-        """True if the request carries the time for which the client waits."""
+        """True if the request includes the client's timeout."""
         return "deadline" in self._defaults
 
     @property
     def seconds(self) -> float | None:
-        """The default deadline; None if it depends on the arguments."""
+        """The default deadline in seconds, or None if it depends on the arguments."""
         if not self.repeatable:
             return None
         if self.is_brief:

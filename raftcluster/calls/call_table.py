@@ -1,6 +1,7 @@
-"""A table of calls. Each call is written once, for the node that executes it and for the clients that make it.
+"""Call tables, in which each call is declared once for both the node that executes it and the clients that make it.
 
-A feature has one table, in its module `remote`. A line there adds a call to the table, and makes the client's methods:
+Each feature has one table, in its `remote` module. One line there adds a call to the table and generates the client's
+methods:
 
     CALLS = CallTable()
 
@@ -12,10 +13,10 @@ A feature has one table, in its module `remote`. A line there adds a call to the
         @CALLS.declared("config.verify")                                    # without importing the node's method
         def verify(self) -> ProofDict: ...
 
-The call's owner executes it: the node for the calls of the core, and otherwise the extension that has the table. The
-owner's method of that name is used, unless the line gives a function `run(owner, **arguments)`. Arguments and results
-are plain values, so records arrive as dicts. `returns=` gives their `TypedDict`, and a test compares it with
-the record.
+A call is executed by its owner: the node for the core's calls, and otherwise the extension that has the table. The
+owner's method of the same name is used, unless the declaration provides a function `run(owner, **arguments)`. Arguments
+and results are plain values, so records arrive as dicts. `returns=` specifies their `TypedDict`, which a test compares
+with the record.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 Api = Callable[Concatenate[Any, P], T]
 Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
-"""A method of a client, and its twin for asyncio."""
+"""A client method and its asyncio version."""
 _NOT_SET: Final = os.urandom(16)
-"""This travels in place of a caller's default. No stored value is equal to it."""
+"""A sentinel that is sent in place of a caller's default. No stored value is equal to it."""
 _FORMS_KEPT: Final = 64
-"""Each method remembers this many ways to pass its arguments as valid."""
+"""Maximum number of argument patterns that each method caches as valid."""
 
 
 class Returns(Generic[T]):
@@ -51,7 +52,7 @@ class Returns(Generic[T]):
 
 
 class CallFields(TypedDict, total=False):
-    """What a line of a table may say about its call. All but the last two are fields of `Call`."""
+    """The options of a call declaration. All but the last two are fields of `Call`."""
 
     workers: bool
     right: Right | None
@@ -64,7 +65,7 @@ class CallFields(TypedDict, total=False):
     prepare: Callable[[Any, dict[str, Any]], dict[str, Value]]
     """Converts the arguments to plain values in the client, given the `ApiPart` and the arguments by name."""
     has_default: bool
-    """True if the call may return its argument `default`. That stays in the client, so it may be any object."""
+    """Whether the call may return its `default` argument. That value stays in the client, so it may be any object."""
 
 
 class ApiPart:
@@ -74,15 +75,15 @@ class ApiPart:
         self._client = client
 
     def _prepares_slowly(self) -> bool:
-        """Return True if the `prepare` of a call may wait, and so must not run in an event loop."""
+        """Return True if a call's `prepare` may block, and so must not run in an event loop."""
         return True
 
 
 class CallTable:
-    """The calls of one feature. The arguments that its methods have in common are the fields of `Call`."""
+    """The calls of one feature. The arguments that this class's methods share are the fields of `Call`."""
 
     def __init__(self, errors: Mapping[str, type[Rejected]] | None = None) -> None:
-        """`errors` are the feature's own kinds of `Rejected`, by their codes. Clients raise them in these classes."""
+        """Create a table. `errors` maps codes to the feature's `Rejected` subclasses, which clients then raise."""
         self.errors = errors or {}
         self._calls: dict[str, Call] = {}
 
@@ -90,7 +91,7 @@ class CallTable:
         return iter(self._calls.values())
 
     def add(self, call: Call) -> Call:
-        """Add a call for which no method is made, and return it."""
+        """Add a call without generating a client method, and return it."""
         self._calls[call.name] = call
         return call
 
@@ -117,9 +118,9 @@ class CallTable:
         returns: Any = None,
         **fields: Unpack[CallFields],
     ) -> Methods[P, Any]:
-        """Add a call. Return a method with the parameters and the docstring of `api`, and its twin for asyncio.
+        """Add a call. Return a client method with the parameters and docstring of `api`, and its asyncio version.
 
-        `returns` is needed if the result of `api` has records, which arrive as dicts.
+        `returns` is required if the result of `api` contains records, which arrive as dicts.
         """
         prepare = fields.get("prepare")
         has_default = fields.get("has_default")
@@ -156,7 +157,7 @@ class CallTable:
         to_result: Callable[[Sequence[Value]], Value] = list,
         **fields: Unpack[CallFields],
     ) -> Methods[P, T]:
-        """Do as `call` does, for a result that may be larger than a frame. `to_result` assembles its items."""
+        """Add a call like `call`, for a result that may exceed a frame. `to_result` assembles the result's items."""
         call = self._add(name, api, run, {**fields, "is_stream": True})
         by_name = _binder(api)
 
@@ -169,7 +170,7 @@ class CallTable:
     def stream(
         self, name: str, api: Api[P, object], *, yields: type[Returns[T]], **fields: Unpack[CallFields]
     ) -> tuple[Api[P, Iteration[T]], Api[P, AsyncIteration[T]]]:
-        """Do as `call` does, for methods that iterate over the node's items. Closing the iterator ends the stream."""
+        """Add a streaming call, and return methods that iterate over it. Closing the iterator ends the stream."""
         self._add(name, api, None, {**fields, "is_stream": True})
         by_name = _binder(api)
 
@@ -196,7 +197,7 @@ class CallTable:
     def declared(
         self, name: str, run: Run | None = None, *, workers: bool = False, right: Right | None = None
     ) -> Callable[[Callable[Concatenate[Any, P], T]], Callable[Concatenate[Any, P], T]]:
-        """Return a decorator that makes a call of a method without a body. By default workers may not make it."""
+        """Return a decorator that turns a method without a body into a call. By default, workers may not make it."""
 
         def decorate(declaration: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
             method, _ = self.call(name, declaration, run, workers=workers, right=right)
@@ -206,9 +207,10 @@ class CallTable:
 
 
 def if_node_answers(part: ApiPart, arguments: dict[str, Any]) -> dict[str, Value]:
-    """Prepare a change whose default deadline only the node knows, so that the client must allow for a long one.
+    """Check that the node responds, before a change whose default deadline only the node knows.
 
-    A brief read comes first, which raises `Unavailable` if the node hangs.
+    The client has to allow a long timeout for such a change. This `prepare` function therefore makes a quick read
+    first, which raises `Unavailable` if the node hangs.
     """
     client = _client(part)
     if arguments.get("deadline") is None and client.timeout is None:
@@ -221,7 +223,7 @@ def _is_not_set(result: Value) -> bool:
 
 
 def _like(api: Run, method: F, returns: Any) -> F:
-    """Return a client's method with the name, docstring and parameters of `api`, and with its place in `once`."""
+    """Give a client method the name, docstring and parameters of `api`, and its use of ids in `once` blocks."""
     like = update_wrapper(draws_one_id(method) if is_drawing(api) else method, api)
     if returns is not None:
         (result,) = get_args(returns)
@@ -230,18 +232,18 @@ def _like(api: Run, method: F, returns: Any) -> F:
 
 
 def _client(owner: Any) -> StreamClient:
-    """Return the client of an `ApiPart`, or the client itself."""
+    """Return the client of `owner` if it is an `ApiPart`, or else `owner`, which is a client itself."""
     return getattr(owner, "_client", owner)  # type: ignore[no-any-return]
 
 
 def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Value]]:
-    """Return a function that names the given arguments. It raises `TypeError` as a call of `api` does."""
+    """Return a function that maps arguments to parameter names, raising `TypeError` as a call of `api` would."""
     code = inspect.unwrap(api).__code__
     positional = code.co_varnames[1 : code.co_argcount]
     accepted: set[tuple[object, ...]] = set()
 
     def by_name(arguments: tuple[Any, ...], more: dict[str, Any]) -> dict[str, Value]:
-        # Binding is slow. Its success depends only on the form of a call, of which a program has few.
+        # Binding is slow, but its success depends only on the argument pattern, and an application uses few patterns.
         form = (len(arguments), *more)
         if form not in accepted:
             inspect.signature(api).bind(None, *arguments, **more)

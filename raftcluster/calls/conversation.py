@@ -1,12 +1,12 @@
-"""The rules of a call, from its start to its answer. This module reads no socket and no clock.
+"""The client-side rules for a call, from its start to its answer. This module reads no socket and no clock.
 
-1. A call is sent once the node has greeted a socket, in the form that the node's release takes.
-2. It waits for its answer until its deadline, and for a node that is down only for its patience.
-3. If a worker loses its socket, the calls that change nothing or carry a request id are repeated on the next one. The
-   outcome of the others is unknown. A client of the control socket repeats nothing.
-4. A repetition tells the node when the first attempt began, so that it is not applied again however late it comes. A
-   new call with the request id of one whose outcome is unknown is a repetition, too.
-5. A call without an answer gets an error that tells whether the node may have executed any of its attempts.
+1. A call is sent once the node has greeted a socket, in the format that the node's release accepts.
+2. A call waits for its answer until its deadline, but waits for a node that is down only as long as its `patience`.
+3. If a worker loses its socket, calls that are read-only or carry a request id are retried on the next socket. The
+   outcome of all other calls is unknown. A client of the control socket never retries.
+4. A retry tells the node when the first attempt started, so that the call is not applied twice however late the retry
+   arrives. A new call that reuses the request id of a call with an unknown outcome also counts as a retry.
+5. A call that gets no answer fails with an error that indicates whether the node may have executed any of its attempts.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ from raftcluster.internal import limits
 log = logging.getLogger("raftcluster.workers")
 
 LATE_ANSWER_SECONDS: Final = 0.02
-"""A call waits this much beyond its deadline, so that even one with no time left gets the node's own answer."""
+"""Grace period after a call's deadline, so that even a call with no time left receives the node's own answer."""
 GREETING_SECONDS: Final = 0.25
-"""A node that has accepted a socket gets at least this long to greet it, however small the caller's patience is."""
+"""Minimum time for a node to greet a socket that it has accepted, however small the caller's `patience` is."""
 UNRESOLVED_CALLS: Final = 16_384
-"""A worker remembers the first attempts of this many calls whose outcome is unknown."""
+"""Maximum number of calls with an unknown outcome whose first attempts a worker remembers."""
 _BEFORE_REPEATING: Final = "look at `raftcluster status` before you repeat it"
 
 Answer = tuple[int, Value]
 """The kind and the value of an answer. The value of an ERROR is the exception."""
 OnAnswer = Callable[[int, Value], None]
-"""Gets the two parts of an `Answer`. It is called on the thread that reads the socket, so it must not block."""
+"""Receives the two parts of an `Answer`. It is called on the thread that reads the socket, so it must not block."""
 
 
 class Disconnected(OutcomeUnknown):
@@ -58,38 +58,38 @@ class Disconnected(OutcomeUnknown):
 
 
 class OutgoingCall(NamedTuple):
-    """A call with its limits."""
+    """A call to be sent, with its arguments and timeouts."""
 
     call: Call
     arguments: Value
     id: bytes | None
     """The request id."""
     seconds: float
-    """Its deadline, from now. A stream has this long for each item."""
+    """The timeout in seconds. For a stream, it applies to each item."""
     patience: float
-    """The time for which it waits for a node that is down."""
+    """How long the call waits for a node that is down, in seconds."""
 
 
 class FirstAttempts:
-    """Knows at which index of the log the changes of one worker begin. Any thread may use it."""
+    """Tracks the log index after which each of a worker's changes can have been applied. Thread-safe."""
 
     __slots__ = ("index", "unresolved")
 
     def __init__(self) -> None:
         self.index = 0
-        """The node has last reported this index. A call that is sent from now on can only be applied after it."""
+        """The index that the node last reported. Any call sent later can only be applied after it."""
         self.unresolved: OrderedDict[bytes, int] = OrderedDict()
-        """Maps the request ids of calls that have ended with an unknown outcome to their `first_index`."""
+        """The `first_index` of each call that ended with an unknown outcome, by request id."""
 
     def note_unresolved(self, ident: bytes, first_index: int) -> None:
-        """Remember a call for its repetitions, and forget the oldest beyond the limit."""
+        """Remember a call with an unknown outcome for later retries, evicting the oldest one if over the limit."""
         self.unresolved[ident] = min(first_index, self.unresolved.get(ident, first_index))
         if len(self.unresolved) > UNRESOLVED_CALLS:
             self.unresolved.popitem(last=False)
 
 
 class PendingCall:
-    """A call that has begun. Its times are those of the monotonic clock."""
+    """A call in progress. Its times are on the monotonic clock."""
 
     __slots__ = (
         "answer",
@@ -115,9 +115,9 @@ class PendingCall:
         attempts: FirstAttempts | None,
         on_answer: OnAnswer | None = None,
     ) -> None:
-        """Only a worker has `attempts`. Raises `FrameError` if the arguments cannot be sent."""
+        """Pack the request. `attempts` is None except in a worker. Raises `FrameError` for unsendable arguments."""
         call, arguments, ident, seconds, _ = outgoing
-        is_plain = call.shortcut is not None and type(arguments) is list  # The method of such a call has checked them.
+        is_plain = call.shortcut is not None and type(arguments) is list  # Its client method has already checked them.
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
         self.number = number
         self.outgoing = outgoing
@@ -126,22 +126,22 @@ class PendingCall:
         self.deadline = now + (seconds if seconds > 0 else 0.0) + LATE_ANSWER_SECONDS
         self.is_sent = False
         self.is_repeated = False
-        """True if an earlier attempt may have been executed, as when it was sent on a socket that has been lost."""
+        """True if an earlier attempt may have been executed, for example on a socket that was then lost."""
         self.attempts = attempts
         self.first_index = 0
-        """No attempt of this call was applied at this index of the log or before."""
+        """A lower bound: no attempt of this call was applied at or before this log index."""
         if ident is not None and attempts is not None:
             earlier = attempts.unresolved.get(bytes(ident)) if attempts.unresolved else None
             self.is_repeated = earlier is not None
             self.first_index = attempts.index if earlier is None else earlier
         self.unanswered: set[int] | None = None
-        """If the caller sets a set here, the call's number is taken out of it after the answer."""
+        """An optional set, provided by the caller, from which the call's number is removed after the answer."""
         self.answer: Answer | None = None
         self.items: list[Value] | None = None
-        """If the caller sets a list here, the items of a stream are collected in it, and become one VALUE."""
+        """An optional list, provided by the caller, that collects a stream's items for delivery as one VALUE."""
 
     def deliver(self, kind: int, value: Value) -> None:
-        """Give the caller an answer."""
+        """Deliver an answer to the caller."""
         if kind == ERROR:
             value = self.for_all_attempts(value)
         if self.answer is None:
@@ -149,17 +149,17 @@ class PendingCall:
         if self.on_answer is not None:
             try:
                 self.on_answer(kind, value)
-            except BaseException:  # It may even raise `CancelledError`, and other callers need this thread, too.
+            except BaseException:  # It may even raise `CancelledError`, and other callers still need this thread.
                 log.exception("a caller's callback failed")
         if self.unanswered is not None:
             self.unanswered.discard(self.number)
 
     def for_all_attempts(self, error: RaftclusterError) -> RaftclusterError:
-        """Return the error of the last attempt as it holds for the whole call, and remember an unknown outcome."""
+        """Convert the last attempt's error to one that holds for the whole call, and record an unknown outcome."""
         if not self.outgoing.call.draws_id:
             return error
         if self.is_repeated and isinstance(error, Unavailable | Refusal | NodeTooOld):
-            # Only the repetition is known not to be applied. The first attempt may have been.
+            # Only the retry is known not to have been applied. The first attempt may have been.
             error = Disconnected(error.message, subject=error.subject, remedy=_BEFORE_REPEATING)
         if isinstance(error, OutcomeUnknown) and self.attempts is not None and self.outgoing.id is not None:
             self.attempts.note_unresolved(bytes(self.outgoing.id), self.first_index)
@@ -174,42 +174,42 @@ class Conversation:
     def __init__(self, node: KnownNode) -> None:
         self.pending: dict[int, PendingCall] = {}
         self.out: list[bytes] = []
-        """These messages are to be written next."""
+        """The messages to write next."""
         self.is_clean = True
-        """False once a stream was given up, which goes on at the node until its socket is closed."""
+        """False once a stream has been abandoned. Such a stream keeps running on the node until its socket closes."""
         self._node = node
+        # The calls whose messages are in `out`.
         self._unsent: list[PendingCall] = []
-        """These calls have their messages in `out`."""
+        # The release of the node that greeted the current socket, or None if there is no greeted socket.
         self._minor: int | None = None
-        """The release that has greeted the present socket, or None if there is no such socket."""
+        # Lower bound on every call's `patience`. Infinite while there is a socket to a node that has answered.
         self._least_patience = 0.0
-        """Every call has this much patience. It is infinite while there is a socket to a node that has answered."""
         self._down_since = -math.inf
 
-    # ---- What the callers do
+    # ---- Requests from callers
 
     def add(self, pending: PendingCall) -> None:
-        """Begin a call."""
+        """Start a call."""
         self.pending[pending.number] = pending
         if self._minor is not None:
             self._queue(pending, self._minor)
 
     def notify(self, number: int, method: str, arguments: Value) -> None:
-        """Send MORE or CANCEL about a stream."""
+        """Send MORE or CANCEL for a stream."""
         if method == CANCEL:
             self.pending.pop(number, None)
         if self._minor is not None:
             self.out.append(packed_request(number, method, arguments, None))
 
     def fail_all(self, text: str) -> None:
-        """End all calls with an error that has this text."""
+        """Fail all pending calls with an error that has this text."""
         for pending in list(self.pending.values()):
             self._give_up(pending, self._error(pending, text))
 
-    # ---- What happens on the socket
+    # ---- Socket events
 
     def on_socket(self, minor: int | None) -> None:
-        """Note that there is a socket. Once a node has greeted it with its release `minor`, the calls are sent."""
+        """Record that there is a socket, and queue the calls once the node has greeted it with its release `minor`."""
         self._minor = minor
         self._least_patience = GREETING_SECONDS if minor is None and self._node.about is None else math.inf
         if minor is not None:
@@ -218,14 +218,14 @@ class Conversation:
                     self._queue(pending, minor)
 
     def on_written(self) -> None:
-        """Note that the messages in `out` may reach the node."""
+        """Mark the messages in `out` as sent, since they may now reach the node."""
         for pending in self._unsent:
             pending.is_sent = True
         self._unsent.clear()
         self.out.clear()
 
     def on_answer(self, number: int, kind: int, value: Value, now: float) -> None:
-        """Pass on a message of the node. It may be about a call that has ended."""
+        """Dispatch a message from the node to its call. Messages for finished calls are ignored."""
         pending = self.pending.get(number)
         if pending is None:
             return
@@ -245,13 +245,13 @@ class Conversation:
             if len(pending.items) % (limits.WORKER_WINDOW // 2) == 0:
                 self.notify(number, MORE, limits.WORKER_WINDOW // 2)
             return
-        if pending.on_answer is None:  # A stream was asked for as a call, which gets only the first item.
+        if pending.on_answer is None:  # A stream was requested as a plain call, which receives only the first item.
             del self.pending[number]
             self.is_clean = False
         pending.deliver(kind, value)
 
     def on_no_socket(self, now: float, *, is_refused: bool = False) -> None:
-        """Note that the socket is lost, or that none could be made. The calls that cannot be repeated fail."""
+        """Record that the socket was lost or could not be opened, and fail the calls that cannot be retried."""
         if self._minor is not None or (self._least_patience == math.inf and not is_refused):
             self._down_since = now
         self._minor = None
@@ -260,17 +260,17 @@ class Conversation:
         self.out.clear()
         for pending in list(self.pending.values()):
             call = pending.outgoing.call
-            if self._node.is_worker and pending.items == []:  # A long result that has not begun is asked for again.
+            if self._node.is_worker and pending.items == []:  # A listing with no items yet is simply requested again.
                 pending.is_sent = False
             if not self._node.is_worker or (pending.is_sent and (call.is_stream or not call.repeatable)):
                 self._give_up(pending, self._error(pending, "the node has disconnected"))
             elif pending.is_sent:
                 pending.is_repeated = True
 
-    # ---- What time does
+    # ---- Timeouts
 
     def expire(self, now: float) -> float:
-        """Fail the calls that are overdue, and return the seconds until the next one may be."""
+        """Fail the overdue calls, and return the seconds until the next one may expire."""
         next_end = math.inf
         is_down = self._least_patience < math.inf
         for pending in list(self.pending.values()):
@@ -286,10 +286,10 @@ class Conversation:
                 next_end = end
         return next_end - now
 
-    # ---- Inside
+    # ---- Internals
 
     def _on_begun(self, begun: PendingCall, index: int) -> None:
-        """Note that the node had applied `index` before it began this call, and those that were sent after it."""
+        """Record that the node had applied `index` before it started this call and all calls sent after it."""
         if begun.attempts is not None:
             begun.attempts.index = index
         for pending in dropwhile(lambda each: each is not begun, self.pending.values()):
@@ -309,7 +309,7 @@ class Conversation:
             self._unsent.append(pending)
 
     def _for_release(self, pending: PendingCall, minor: int) -> bytes:
-        """Return the call's message as this node takes it. Raises `NodeTooOld` or `FrameError` if it cannot."""
+        """Return the call's message in the format of release `minor`. Raises `NodeTooOld` or `FrameError`."""
         if minor >= MINOR_0_5:
             frame_bytes = limits.REQUEST_FRAME_BYTES
         else:
@@ -328,14 +328,14 @@ class Conversation:
         pending.deliver(ERROR, error)
 
     def _time_out(self, pending: PendingCall) -> RaftclusterError:
-        """Return the error for a call whose deadline has passed. Unlike `Disconnected`, it ends a stream for good."""
+        """Return the error for a call that timed out. Unlike `Disconnected`, this error ends a stream permanently."""
         error = self._error(pending, "no answer came in time")
         if pending.outgoing.call.is_stream and isinstance(error, Disconnected):
             return Unavailable(error.message, subject=error.subject, remedy="ask again")
         return error
 
     def _error(self, pending: PendingCall, text: str) -> RaftclusterError:
-        """Return the error for a call that has got no answer."""
+        """Return the error for a call that received no answer."""
         node = self._node
         call = pending.outgoing.call
         if not pending.is_sent and self._least_patience < math.inf and not node.is_closed:

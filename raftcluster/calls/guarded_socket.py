@@ -1,7 +1,7 @@
-"""A socket that stays harmless whatever the program around it does.
+"""A socket that stays safe whatever the surrounding application does.
 
-A program may fork, close all its descriptors to become a daemon, restore the default action of SIGPIPE, or have gevent
-or eventlet patch the standard library at any time.
+At any time, the application may fork, close all of its descriptors to daemonize, restore the default action of SIGPIPE,
+or let gevent or eventlet monkey-patch the standard library.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from raftcluster.internal import forks
 
 RECEIVE_BYTES: Final = 65_536
 MAX_WAIT_SECONDS: Final = 3_600.0
-"""A longer wait is made in parts, because the system's time limits are bounded."""
+"""Maximum timeout of a single wait. Longer waits are split up, because the system's timeouts are bounded."""
 _SO_COOKIE: Final = 57
-"""With this option, Linux tells a socket's unique number."""
+"""The Linux socket option that returns a socket's unique id."""
 
 
 class GuardedSocket:
-    """A Unix socket that never blocks. It is closed when it is collected, and in the child of a fork."""
+    """A non-blocking Unix socket. It is closed on garbage collection, and in a forked child."""
 
     def __init__(self, socket: _socket.socket) -> None:
-        """`socket` is of the class that no library patches, so that it belongs to no thread and no event loop."""
+        """Wrap `socket`, a raw `_socket.socket`. No library patches that class, so it is tied to no thread or loop."""
         socket.setblocking(False)
         self._identity = _identity(socket)
         self._socket = socket
+        # The function that created `_poll`. Once gevent replaces that function, `_poll` is no longer usable.
         self._make_poll: object = False
-        """This function has made `_poll`, which is of no use once gevent has replaced the function."""
-        # An object of gevent's `poll` belongs to the thread that made it, but any thread may use this socket next.
+        # A gevent `poll` object belongs to the thread that created it, but any thread may use this socket next.
         if isinstance(getattr(select, "poll", None), BuiltinFunctionType):
             self._make_poll = select.poll
             self._poll = select.poll()
@@ -59,7 +59,7 @@ class GuardedSocket:
         return cls(first), cls(second)
 
     def is_open(self) -> bool:
-        """Return False if the socket is closed. If the program has closed it, its number may be another file's now."""
+        """Return False if the socket is closed, even if the application closed it and its descriptor was reused."""
         try:
             if _identity(self._socket) == self._identity:
                 return True
@@ -73,7 +73,7 @@ class GuardedSocket:
         return self._socket.fileno()
 
     def send(self, data: bytes | bytearray) -> int | None:
-        """Send as much as fits, and return the number of bytes, or None if the connection has ended."""
+        """Send as much as fits, and return the number of bytes sent, or None if the connection is closed."""
         try:
             return self._socket.send(data, _socket.MSG_NOSIGNAL)
         except BlockingIOError:
@@ -83,7 +83,7 @@ class GuardedSocket:
             return None
 
     def receive(self, most_bytes: int = RECEIVE_BYTES) -> bytes | None:
-        """Return the bytes that have arrived, which may be none, or None if the connection has ended."""
+        """Return the bytes that have arrived, which may be empty, or None if the connection is closed."""
         try:
             return self._socket.recv(most_bytes) or None
         except BlockingIOError:
@@ -93,25 +93,25 @@ class GuardedSocket:
             return None
 
     def wait(self, seconds: float) -> None:
-        """Do as `wait_for_sockets` does for this socket alone, at less cost."""
+        """Wait up to `seconds` for this socket to become readable. Cheaper than `wait_for_sockets`."""
         if getattr(select, "poll", None) is self._make_poll and 0 < seconds < MAX_WAIT_SECONDS:
             self._poll.poll(seconds * 1_000)
         else:
             wait_for_sockets((self,), None, seconds)
 
     def interrupt(self) -> None:
-        """End the connection, so that a thread that waits for it wakes."""
+        """Shut down the connection, to wake any thread that is waiting on it."""
         if self.is_open():
             with suppress(OSError):
                 self._socket.shutdown(_socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close this process's descriptor. The parent of a fork keeps its connection."""
+        """Close this process's descriptor. In a forked child, this leaves the parent's connection open."""
         if self.is_open():
             self._socket.close()
 
     def __del__(self) -> None:
-        # The constructor may have been interrupted, and at the exit Python may have emptied the modules already.
+        # The constructor may have been interrupted, and at interpreter exit the modules may already be torn down.
         try:
             self.close()
         except (AttributeError, TypeError):
@@ -119,16 +119,16 @@ class GuardedSocket:
 
 
 def _identity(socket: _socket.socket) -> bytes | int:
-    """Return what tells the socket at this descriptor from all others. Raises `OSError` if there is none."""
+    """Return a value that uniquely identifies the socket at this descriptor. Raises `OSError` if there is none."""
     try:
         return socket.getsockopt(_socket.SOL_SOCKET, _SO_COOKIE, 8)  # Unlike `fstat`, this keeps the GIL.
-    except OSError as error:  # The descriptor is no socket, or the kernel is a sandbox's that lacks the option.
+    except OSError as error:  # Not a socket, or a sandbox kernel that lacks the option.
         raise_if_from_handler(error)
         return os.fstat(socket.fileno()).st_ino
 
 
 def raise_if_from_handler(error: OSError) -> None:
-    """Raise an error that is not the system's. A program's handler of SIGALRM often raises `TimeoutError`."""
+    """Re-raise `error` unless it came from a system call. SIGALRM handlers often raise `TimeoutError`."""
     if error.errno is None or isinstance(error, TimeoutError):
         raise error
 
@@ -136,10 +136,10 @@ def raise_if_from_handler(error: OSError) -> None:
 def wait_for_sockets(
     readable: Sequence[GuardedSocket], writable: GuardedSocket | None, seconds: float
 ) -> Collection[int]:
-    """Wait until a socket can be read, or the one of them that is `writable` can be written, or `seconds` have passed.
+    """Wait until a socket in `readable` can be read, `writable` can be written, or `seconds` have passed.
 
-    Return the descriptors that may be ready. The function of `select` is looked up each time, so that it lets other
-    greenlets run once it is patched.
+    `writable`, if given, is one of the sockets in `readable`. Return the descriptors that may be ready. The function
+    from the `select` module is looked up on every call, so that it yields to other greenlets once it is patched.
     """
     seconds = min(seconds, MAX_WAIT_SECONDS)
     descriptors = [socket.fileno() for socket in readable]

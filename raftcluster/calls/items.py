@@ -1,4 +1,4 @@
-"""The node's end of a stream whose items come from an iterable."""
+"""The node's side of a stream whose items come from an iterable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls that belong to mail, which a node without mail recognizes in order to say why it lacks them."""
+"""Recognizes the mail-related calls, so that a node without mail can explain why it lacks them."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ _FEATURE_OF_CALLS: Final = {
 
 
 def mail_feature_of(call: str) -> str | None:
-    """Return the mail feature that has the call with this name, or None if it is no call for mail."""
+    """Return the mail feature that the named call belongs to, or None if the call is not about mail."""
     return _FEATURE_OF_CALLS.get(call.partition(".")[0])

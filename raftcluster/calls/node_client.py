@@ -34,22 +34,22 @@ from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.flags import Flag
 
 ANSWER_SECONDS: Final = 120.0
-"""The limit for calls that the node executes without a deadline, in case it hangs."""
+"""Client-side timeout for calls that the node executes without a deadline, in case the node hangs."""
 NODE_SHARE: Final = 0.95
-"""The node gets this share of the caller's deadline; the rest is for the answer to arrive."""
+"""Share of the caller's deadline that the node may use. The rest allows for the answer to arrive."""
 BACKLOG_CALLS: Final = 4_096
-"""A backlog keeps this many calls."""
+"""Maximum number of calls in a backlog."""
 BACKLOG_CALL_SECONDS: Final = 30.0
-"""A call of the backlog waits this long for its answer before it is repeated."""
+"""How long a call from the backlog waits for its answer before it is retried."""
 FLUSH_SECONDS: Final = 5.0
-"""A worker that is being closed goes on delivering the backlog for at most this long."""
+"""Maximum time that a closing worker spends delivering the backlog."""
 FLUSH_ANSWER_SECONDS: Final = 0.5
-"""It gives up sooner if the node has not answered for this long."""
+"""A closing worker gives up on the backlog early if the node does not answer for this long."""
 UNDELIVERED: Final = (Unavailable, OutcomeUnknown, MissingPrivilege)
-"""A call that meets one of these errors may succeed later."""
+"""Transient errors: a call that fails with one of them may succeed later."""
 
 _PROBE: Final = Call("config.revision")
-"""Every release answers this call, which changes nothing."""
+"""A read-only call that every release supports."""
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 _backlogs: Final[dict[str, WorkerBacklog]] = {}
 
@@ -65,11 +65,11 @@ class KnownCalls(Protocol):
 class NodeClient(ABC):
     """Makes calls on a node's socket.
 
-    Every method may be called from any thread and waits, except those for asyncio, whose names begin with `a`.
+    Every method may be called from any thread. All methods block, except the asyncio ones, whose names start with `a`.
     """
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
-        """`timeout` is for calls without a deadline; with None the call's default applies."""
+        """Set up the client. `timeout` applies to calls without a deadline; with None, each call's default applies."""
         self.path = os.fspath(path)
         self._lasting_paths = {self.path: lasting_path(path)}
         self.timeout = timeout
@@ -79,36 +79,36 @@ class NodeClient(ABC):
 
     @property
     def _socket_path(self) -> str:
-        """`path` as it was meant when it was given. A program may also assign another one later."""
+        """`path`, resolved against the original working directory. A path assigned later is used as it is."""
         return self._lasting_paths.get(self.path, self.path)
 
     def know(self, *tables: KnownCalls) -> None:
-        """Use the deadlines and the errors of these calls. Any other call can be made, too, with the usual ones."""
+        """Register the deadlines and errors of the calls in `tables`. Unregistered calls work too, with defaults."""
         for table in tables:
             self._calls |= {call.name: call for call in table}
             self._errors |= table.errors
 
     def call(self, method: str, **arguments: Value) -> Value:
-        """Make a call by its name, such as one that an extension has declared, and return its result.
+        """Make a call by name, such as one that an extension declares, and return its result.
 
         Args:
             method: The name of the call.
-            **arguments: Its arguments, as plain values.
+            **arguments: The call's arguments, as plain values.
 
         Raises:
             NotRunning: No node answers at the socket.
-            MissingPrivilege: This user may not open the socket, or not make the call.
-            OutcomeUnknown: The connection was lost, and the call cannot be repeated.
-            RaftclusterError: The call has raised this error in the node.
+            MissingPrivilege: This user is not allowed to open the socket, or to make the call.
+            OutcomeUnknown: The connection was lost, and the call cannot be retried.
+            RaftclusterError: The call raised this error in the node.
         """
         return self.request(method, arguments, None)
 
     async def acall(self, method: str, **arguments: Value) -> Value:
-        """Do as `call` does, from asyncio."""
+        """The asyncio version of `call`."""
         return await self.arequest(method, arguments, None)
 
     def request(self, method: str, arguments: dict[str, Value], id: bytes | None) -> Value:
-        """Do as `call` does, with this request id. With None, a new one is made."""
+        """Make a call like `call`, with the request id `id`. With None, a new id is generated."""
         connection = self.connection()
         try:
             return self.result(connection, method, *connection.wait(self.outgoing(method, arguments, id)))
@@ -116,7 +116,7 @@ class NodeClient(ABC):
             self.release(connection)
 
     async def arequest(self, method: str, arguments: dict[str, Value], id: bytes | None) -> Value:
-        """Do as `request` does, from asyncio."""
+        """The asyncio version of `request`."""
         outgoing = self.outgoing(method, arguments, id)
         if outgoing.call.run_in_loop is None:
             return await self._await_result(outgoing)
@@ -137,11 +137,11 @@ class NodeClient(ABC):
 
     @abstractmethod
     def release(self, connection: NodeConnection) -> None:
-        """Take back the connection of a call or stream that has ended. This never waits."""
+        """Release the connection of a finished call or stream. Never blocks."""
 
     @abstractmethod
     def patience(self, seconds: float | None = None) -> float:
-        """Return the time for which a call of at most `seconds` waits for a node that is down."""
+        """Return how long a call with a timeout of `seconds` waits for a node that is down."""
 
     def result(self, connection: NodeConnection, method: str, kind: int, value: Value) -> Value:
         """Return the value of an answer, or raise its error."""
@@ -150,16 +150,16 @@ class NodeClient(ABC):
         return value
 
     def error(self, connection: NodeConnection, method: str, error: RaftclusterError) -> RaftclusterError:
-        """Return the node's error as an instance of its own class."""
+        """Return the node's error as an instance of its specific class."""
         if type(error) is Rejected and error.code == Rejected.code and error.subject == method and connection.is_older:
-            # `releases` misses this if the node runs 0.1, whose later build has the same facts as 0.2.
+            # `releases` misses this case if the node runs 0.1, whose later build reports the same facts as 0.2.
             return NodeTooOld(error.message, subject=method, remedy=RESTART_NODE)
         return by_code(error, self._errors)
 
     def outgoing(self, method: str, arguments: dict[str, Value], id: bytes | None) -> OutgoingCall:
-        """Return the call with its deadline and request id."""
+        """Build the `OutgoingCall` for `method`, with its deadline and request id."""
         if id:
-            given: object = id  # A bytearray or a memoryview arrives in the node as bytes, so it will do, too.
+            given: object = id  # A bytearray or memoryview arrives at the node as bytes, so it is valid too.
             check_request_id(bytes(given) if isinstance(given, bytearray | memoryview) else given)
         call = self._calls.get(method) or Call(method)
         ident = request_id(id) if call.draws_id else id
@@ -177,22 +177,23 @@ class NodeClient(ABC):
 
 
 class WorkerBacklog:
-    """What the workers of this process have yet to tell the node at one path. Any thread may use it.
+    """Data that this process's workers have yet to deliver to the node at one path. Thread-safe.
 
-    It has whole calls, such as entries of the mail log, and counts, such as those of the verdicts that were given
-    without the node. A thread delivers them, and runs only while there are any and a worker is open. What a closed
-    worker leaves is delivered through the next one. A call keeps its request id, so its repetition counts once.
+    The backlog holds complete calls, such as mail log entries, and counts, such as those of the verdicts given without
+    the node. A thread delivers them, and runs only while the backlog is not empty and a worker is open. Anything that a
+    closed worker leaves behind is delivered through the next worker. A call keeps its request id, so retries are
+    idempotent.
     """
 
     def __init__(self) -> None:
         self._reset()
-        forks.on_fork(self, WorkerBacklog._reset)  # The parent delivers what it has gathered.
+        forks.on_fork(self, WorkerBacklog._reset)  # The parent delivers its own backlog.
 
     def _reset(self) -> None:
-        self._lock = threading.RLock()  # A signal's handler may make a call within a call.
+        self._lock = threading.RLock()  # A signal handler may make a call within a call.
         self._calls: deque[OutgoingCall] = deque()
+        # For each call that reports counts: the time of the first count, and the counts by their labels.
         self._counts: dict[str, tuple[float, Counter[tuple[Value, ...]]]] = {}
-        """For each call that reports counts, this has the time of the first one, and the counts by their labels."""
         self._connections: list[ref[NodeConnection]] = []
         self._thread: threading.Thread | None = None
         self._has_failed = False
@@ -206,17 +207,17 @@ class WorkerBacklog:
 
     @property
     def is_stalled(self) -> bool:
-        """True while the thread waits for a node that has not answered, so that callers need not wait, too."""
+        """True while the delivery thread is waiting for an unresponsive node, so that callers need not wait too."""
         return self._has_failed and self._thread is not None
 
     def attach(self, connection: NodeConnection) -> None:
-        """Deliver through this connection, for as long as it is open."""
+        """Use this connection for deliveries for as long as it is open."""
         with self._lock:
             self._connections = [*map(ref, self._open_connections()), ref(connection)]
             self._start()
 
     def keep(self, outgoing: OutgoingCall) -> bool:
-        """Make this call as soon as the node answers. Return False if the backlog is full."""
+        """Queue a call to be made as soon as the node responds. Return False if the backlog is full."""
         with self._lock:
             has_room = len(self._calls) < BACKLOG_CALLS
             if has_room:
@@ -225,14 +226,15 @@ class WorkerBacklog:
         return has_room
 
     def keep_failed(self, connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> bool:
-        """Do as `keep` does for a call that has met one of the errors in `UNDELIVERED`."""
+        """Queue a call that failed with one of the errors in `UNDELIVERED`. Return False if the backlog is full."""
         self._has_failed = True
         return self.keep(_repetition(connection, outgoing, error))
 
     def count(self, call: Call, *labels: Value) -> None:
-        """Add one to the count with these labels.
+        """Increment the count with these labels.
 
-        `call` later reports the `counts`, as rows of labels and a number, and `since` when they were gathered.
+        `call` is made later with the arguments `counts`, which are rows of labels and a number, and `since`, the time
+        at which counting started.
         """
         with self._lock:
             _, counts = self._counts.get(call.name) or self._counts.setdefault(call.name, (time.time(), Counter()))
@@ -251,7 +253,7 @@ class WorkerBacklog:
                 return
 
     def on_closed(self) -> None:
-        """End the thread if the last connection was closed."""
+        """Stop the delivery thread if the last connection was closed."""
         thread = self._thread
         if thread is not None and not self._open_connections():
             self._wake.set()
@@ -269,19 +271,19 @@ class WorkerBacklog:
             try:
                 self._thread = thread
                 thread.start()
-            except RuntimeError:  # The system has no more threads. The next addition tries again.
+            except RuntimeError:  # No thread can be started. The next addition retries.
                 self._thread = None
-            except BaseException:  # A signal's handler has raised, and the thread may never run.
+            except BaseException:  # A signal handler raised, and the thread may never run.
                 self._thread = None
                 raise
 
-    # ---- The thread
+    # ---- The delivery thread
 
     def _run(self, thread: threading.Thread) -> None:
         pauses = retry_pauses()
         try:
-            self._wake.wait(next(pauses))  # Counts gather meanwhile, so that one call reports many.
-            while self._thread is thread:  # A greenlet lives on in a fork, which has a backlog of its own.
+            self._wake.wait(next(pauses))  # Let counts accumulate, so that one call reports many.
+            while self._thread is thread:  # A greenlet survives a fork, but the child has its own backlog.
                 self._wake.clear()
                 self._deliver_next()
                 self._attempted.set()
@@ -292,7 +294,7 @@ class WorkerBacklog:
                 self._thread = None
 
     def _deliver_next(self) -> None:
-        """Attempt the oldest call. If there is none, or no connection, have the thread end."""
+        """Try to deliver the oldest call. If there is no call or no connection, make the thread exit."""
         with self._lock:
             if not self._calls:
                 self._queue_counts()
@@ -312,7 +314,7 @@ class WorkerBacklog:
             self._calls[0] = _repetition(connection, outgoing, value)
             return
         self._calls.popleft()
-        if kind == ERROR and not isinstance(value, NodeTooOld):  # An older node does without the counts.
+        if kind == ERROR and not isinstance(value, NodeTooOld):  # An older node does not need the counts.
             _warnings.warning(f"the node has refused {outgoing.call.name}: {value}", kind="refused")
 
     def _queue_counts(self) -> None:
@@ -323,10 +325,10 @@ class WorkerBacklog:
 
 
 def _repetition(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> OutgoingCall:
-    """Return the call that takes the place of a failed one.
+    """Return the call to queue in place of a failed one.
 
-    An older node that has paused still executes what it was sent, and would execute a repetition, too. So it is only
-    asked whether it answers again.
+    An older node that was paused still executes what it was sent, and would execute a retry as well. It is therefore
+    only probed to see whether it responds again.
     """
     if isinstance(error, OutcomeUnknown) and minor_of(connection.about or {}) < MINOR_0_6:
         return OutgoingCall(_PROBE, {}, None, 0, 0)

@@ -1,11 +1,11 @@
-"""A client's connection to its node in one process. It chooses the way of each call.
+"""A client's connection to its node within one process. It chooses which socket each call uses.
 
-A call that waits goes through the `SocketPool`, on its caller's thread. All others go through the `SharedSocket`, which
-has a thread. A call that waits joins them there in three cases:
+A blocking call goes through the `SocketPool`, on its caller's thread. All other calls go through the `SharedSocket`,
+which has its own thread. A blocking call also uses the shared socket in three cases:
 
-* An earlier call, such as a `submit`, is still on its way, and must not be overtaken.
-* The node is older than 0.5, and takes too few sockets for each thread to have one.
-* No further socket can be made, or descriptors are scarce, and the shared one works.
+* An earlier call, such as a `submit`, is still in flight, and must not be overtaken.
+* The node is older than 0.5, and accepts too few sockets for each thread to have one.
+* No further socket can be opened or descriptors are scarce, and the shared socket works.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
 
 GRACE_SECONDS: Final = 1.0
-"""A caller gives up this long after its deadline if the shared socket's thread is held up, as by a callback."""
+"""How long after its deadline a caller gives up if the shared socket's thread is blocked, e.g. by a callback."""
 
 
 class NodeConnection:
-    """The sockets of one client. Any thread may call it. When it is collected, it disconnects."""
+    """The sockets of one client. Thread-safe. It disconnects when it is garbage-collected."""
 
     def __init__(self, path: str, *, reconnects: bool) -> None:
-        """Nothing is connected or started before the first call. Only a worker's connection `reconnects`."""
+        """Set up the connection. Nothing connects or starts before the first call. Only workers set `reconnects`."""
         self.path = path
         self.reconnects = reconnects
         self._node = KnownNode(path, is_worker=reconnects)
@@ -49,10 +49,10 @@ class NodeConnection:
         self._resolve = self._shared.resolve
         self._numbers = count(1)
         self._attempts = FirstAttempts() if reconnects else None
+        # Numbers of the unanswered non-blocking calls, excluding streams.
         self._submitted: set[int] = set()
-        """These are the numbers of the unanswered calls that do not wait, without the streams."""
         self._disconnect = partial(_disconnect, os.getpid(), self._node, self._pool, self._shared)
-        weakref.finalize(self, self._disconnect).atexit = False  # Other handlers of the exit may still make calls.
+        weakref.finalize(self, self._disconnect).atexit = False  # Other exit handlers may still make calls.
 
     @property
     def about(self) -> dict[str, Value] | None:
@@ -61,7 +61,7 @@ class NodeConnection:
 
     @property
     def last_facts(self) -> dict[str, Value]:
-        """See `KnownNode.last_facts`."""
+        """The last facts that any worker received at this path. See `KnownNode.last_facts`."""
         return self._node.last_facts
 
     @property
@@ -74,12 +74,12 @@ class NodeConnection:
         """True if the node's version is older than this process's."""
         return self._node.minor < MINOR
 
-    # ---- Calls that wait
+    # ---- Blocking calls
 
     def wait(self, outgoing: OutgoingCall, *, is_listing: bool = False) -> Answer:
         """Make a call and wait for its answer. With `is_listing`, the value is the list of a stream's items.
 
-        Raises `FrameError` if the arguments cannot be sent, and as `check_may_wait` does.
+        Raises `FrameError` if the arguments cannot be sent, and the errors of `check_may_wait`.
         """
         self.check_may_wait()
         pending = PendingCall(next(self._numbers), outgoing, time.monotonic(), self._attempts)
@@ -92,7 +92,7 @@ class NodeConnection:
         return pending.answer or self._overdue(pending)
 
     def wait_all(self, outgoing: Sequence[OutgoingCall]) -> list[Answer]:
-        """Make several calls at once, and return their answers in the same order."""
+        """Make several calls concurrently, and return their answers in the same order."""
         self.check_may_wait()
         now = time.monotonic()
         answers: dict[int, Answer] = {}
@@ -109,7 +109,7 @@ class NodeConnection:
         return [answers[place] for place in range(len(outgoing))]
 
     def check_may_wait(self) -> None:
-        """Raises `Rejected` in a command or read, and in a callback, which would hold up the calls of all others."""
+        """Raise `Rejected` inside a command, a read or a callback, where blocking would hold up all other calls."""
         refuse_waiting()
         if self._shared.has_started and self._shared.is_current_thread():
             raise Rejected(
@@ -119,7 +119,7 @@ class NodeConnection:
     def _run(self, calls: Sequence[PendingCall]) -> None:
         node = self._node
         if node.about is None and node.failure is None and self._pool.is_busy:
-            # Another thread is about to learn whether the node takes a socket for each thread.
+            # Another thread is about to learn whether the node accepts a socket for each thread.
             first = calls[0].outgoing
             node.has_facts.wait(min(GREETING_SECONDS, first.seconds / 4, first.patience / 4))
         if not self._must_share():
@@ -132,7 +132,7 @@ class NodeConnection:
         return (bool(self._submitted) or lacks_socket) and not sys.is_finalizing()
 
     def _run_shared(self, calls: Sequence[PendingCall]) -> None:
-        """Give the calls to the shared socket, and wait. One that its thread has not even timed out has no answer."""
+        """Run the calls on the shared socket, and wait. If its thread is stuck, they may be left without an answer."""
         answered = Flag()
         for pending in calls:
             pending.on_answer = lambda kind, value: answered.set()
@@ -156,12 +156,13 @@ class NodeConnection:
         error = kind(f"{call.name}: no answer came in time", subject=self.path, remedy=remedy)
         return ERROR, pending.for_all_attempts(error)
 
-    # ---- Calls that do not wait
+    # ---- Non-blocking calls
 
     def send(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> int:
-        """Make a call, and return its number. Raises `FrameError` or `Unavailable`.
+        """Start a call, and return its number. Raises `FrameError` or `Unavailable`.
 
-        `on_answer` gets the answer. It must refer to this connection if nothing else keeps that from being collected.
+        `on_answer` receives the answer. It must hold a reference to this connection if nothing else keeps the
+        connection from being garbage-collected.
         """
         number = next(self._numbers)
         pending = PendingCall(number, outgoing, time.monotonic(), self._attempts, on_answer)
@@ -179,28 +180,28 @@ class NodeConnection:
         return number
 
     async def await_(self, outgoing: OutgoingCall) -> Answer:
-        """Do as `wait` does, from asyncio."""
+        """The asyncio version of `wait`."""
         refuse_waiting()
         future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self.send(outgoing, partial(self._resolve, future))
         return await future
 
     def check_room(self, calls: int) -> None:
-        """Raises `Unavailable` if these calls do not fit beside the pending ones."""
+        """Raise `Unavailable` if `calls` more calls would exceed the limit on pending calls."""
         pending = len(self._shared.pending)
         if pending + calls > limits.WORKER_PENDING:
             raise Unavailable(f"{pending} calls are pending", subject=self.path, remedy="wait for some")
 
     def notify(self, number: int, method: str, arguments: Value) -> None:
-        """Send MORE or CANCEL about a stream."""
+        """Send MORE or CANCEL for a stream."""
         self._shared.notify(number, method, arguments)
 
     # ---- The node's facts
 
     def wait_about(self, seconds: float) -> dict[str, Value]:
-        """Return the facts about the node. Raises `NotRunning` or `MissingPrivilege` if none come within `seconds`."""
+        """Return the node's facts. Raises `NotRunning` or `MissingPrivilege` if none arrive within `seconds`."""
         node = self._node
-        # The shared socket is always read, and so is that of a call. An idle one may have news.
+        # The shared socket and sockets in use are read continuously, but an idle socket may have unread facts.
         if node.about is not None and not self._shared.has_started and not self._pool.is_busy:
             self._pool.read_facts(min(seconds, GREETING_SECONDS))
         end = time.monotonic() + seconds
@@ -214,7 +215,7 @@ class NodeConnection:
         return self._known_about()
 
     async def await_about(self, seconds: float) -> dict[str, Value]:
-        """Do as `wait_about` does, from asyncio. Afterwards `wait_about` does not block."""
+        """The asyncio version of `wait_about`. After it returns, `wait_about` does not block."""
         self._shared.start()
         end = time.monotonic() + max(seconds, GREETING_SECONDS)
         while self._node.about is None and time.monotonic() < end:
@@ -226,20 +227,20 @@ class NodeConnection:
             raise self._node.unreachable_error()
         return self._node.about
 
-    # ---- The end
+    # ---- Closing
 
     def close(self) -> None:
-        """Disconnect, and wait until the callbacks of pending calls have got their errors."""
+        """Disconnect, and wait until the callbacks of pending calls have received their errors."""
         self._disconnect()
         self._shared.join()
 
     def drop(self) -> None:
-        """Do as `close` does, without waiting."""
+        """Disconnect without waiting for the callbacks of pending calls."""
         self._disconnect()
 
 
 def _disconnect(process: int, node: KnownNode, pool: SocketPool, shared: SharedSocket) -> None:
     node.is_closed = True
-    if os.getpid() == process:  # A fork must not end the connections of its parent.
+    if os.getpid() == process:  # A forked child must not shut down its parent's connections.
         pool.close()
         shared.close()

@@ -33,7 +33,7 @@ from raftcluster.internal import limits
 log = logging.getLogger("raftcluster.workers")
 
 USUAL_ANSWER_BYTES: Final = 448
-"""Python gives a buffer of this size at less cost than a larger one."""
+"""Receive buffer size for a typical answer. Python allocates a buffer this small more cheaply than a larger one."""
 
 
 class NodeSocket:
@@ -47,28 +47,28 @@ class NodeSocket:
         self._about: dict[str, Value] | None = None
         self._reader = FrameReader(limits.FRAME_BYTES)
         self._unwritten = bytearray(OPENING)
+        # Bytes that `exchange` received and left for `read`.
         self._unread = b""
-        """`exchange` has received this, and left it to `read`."""
 
     @classmethod
     def connect(cls, node: KnownNode) -> NodeSocket | None:
-        """Return a new socket. If none can be made, return None and leave the reason in `node.failure`."""
+        """Return a new socket. If connecting fails, return None and store the reason in `node.failure`."""
         socket = _connect(node)
         return None if socket is None else cls(node, socket)
 
     @property
     def has_unwritten(self) -> bool:
-        """True if the node has not taken all that was to be written."""
+        """True if some outgoing data has not been written to the socket yet."""
         return bool(self._unwritten)
 
     def exchange(self, pending: PendingCall) -> bool:
-        """Try the usual course of a call: one write, and one read that brings its value. Return True if it went so.
+        """Try the fast path for a call: one write, and one read that returns its value. Return True on success.
 
-        Otherwise a `Conversation` must go on with the call on this socket. Doing without one saves a process that
-        makes one call at a time much of its work.
+        Otherwise, a `Conversation` must continue the call on this socket. Skipping the `Conversation` saves much of the
+        work in a process that makes one call at a time.
         """
         if self.minor != MINOR and (self.minor != MINOR_0_5 or pending.outgoing.call.shortcut is None):
-            return False  # The message may need another form for this release.
+            return False  # The message may need a different format for this release.
         if pending.is_repeated or self._unwritten or self._unread or self._reader.is_unfinished:
             return False
         frame = frame_of_one(pending.packed)
@@ -89,7 +89,7 @@ class NodeSocket:
         return True
 
     def write(self, conversation: Conversation) -> None:
-        """Write as much as fits. If the node has gone, `read` finds that, and the new calls count as not sent."""
+        """Write as much as fits. If the node is gone, `read` detects that, and the new calls count as unsent."""
         if conversation.out:
             if self._node.is_0_1:
                 self._unwritten += b"".join(map(control_protocol_0_1.request, conversation.out))
@@ -104,7 +104,7 @@ class NodeSocket:
         conversation.on_written()
 
     def wait(self, seconds: float, *others: GuardedSocket) -> Collection[int]:
-        """Wait until there is something to read here or on the `others`, or room for what is still to be written.
+        """Wait until this socket or one of the `others` is readable, or unwritten data can be written.
 
         Return the descriptors that may be ready.
         """
@@ -112,7 +112,7 @@ class NodeSocket:
         return wait_for_sockets((self.socket, *others), writable, 0 if self._unread else seconds)
 
     def read(self, conversation: Conversation) -> bool:
-        """Pass on what has arrived. If the connection has ended, close the socket and return False."""
+        """Dispatch what has arrived. If the connection has ended, close the socket and return False."""
         data = self._unread or self.socket.receive()
         self._unread = b""
         if data is not None and self._take(data, conversation):
@@ -122,7 +122,7 @@ class NodeSocket:
         return False
 
     def _take(self, data: bytes, conversation: Conversation) -> bool:
-        """Read the frames that `data` completes. Return False if the socket is of no further use."""
+        """Process the frames that `data` completes. Return False if the socket is no longer usable."""
         self._reader.feed(data)
         try:
             while (messages := self._reader.next()) is not None:
@@ -157,7 +157,7 @@ class NodeSocket:
         return True
 
     def _confirm_facts(self) -> None:
-        """Have this socket's facts count. Another one may have brought older ones, which it had kept while idle."""
+        """Make this socket's facts current. Another socket may have delivered stale ones, buffered while idle."""
         if self._about is not self._node.about and self._about is not None:
             self._node.learn(self._about)
 
@@ -177,7 +177,7 @@ class NodeSocket:
             conversation.on_socket(self.minor)
 
     def _connect_to_0_1(self, conversation: Conversation) -> bool:
-        """Connect again to a node that has not understood `OPENING`, and use its protocol, which has no greeting."""
+        """Reconnect to a node that did not understand `OPENING`, and use the 0.1 protocol, which has no greeting."""
         socket = _connect(self._node)
         if socket is None:
             return False
@@ -193,7 +193,7 @@ def _connect(node: KnownNode) -> GuardedSocket | None:
     try:
         return GuardedSocket.connect(node.path)
     except OSError as error:
-        if "path too long" not in str(error):  # Python itself raises this one, without a number.
+        if "path too long" not in str(error):  # Python itself raises this error, without an errno.
             raise_if_from_handler(error)
         node.failure = _connect_error(error, node)
         return None
@@ -201,7 +201,7 @@ def _connect(node: KnownNode) -> GuardedSocket | None:
 
 def _connect_error(error: OSError, node: KnownNode) -> RaftclusterError:
     if isinstance(error, FileNotFoundError | ConnectionRefusedError | NotADirectoryError | BlockingIOError):
-        return node.not_running_error(is_silent=isinstance(error, BlockingIOError))  # Then its backlog is full.
+        return node.not_running_error(is_silent=isinstance(error, BlockingIOError))  # Its listen backlog is full.
     text = f"cannot open {node.path}: {error.strerror or error}"
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return Unavailable(text, subject=node.path, remedy="raise this process's limit of open files")

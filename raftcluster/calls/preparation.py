@@ -1,4 +1,4 @@
-"""Calls that a client makes before the one that its caller has asked for, and that share the deadline of that one."""
+"""Preparatory calls that a client makes before the requested call, and that share that call's deadline."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from raftcluster.internal.request_ids import upcoming_id
 
 
 class Preparation:
-    """Makes the reads that prepare one call, and deducts their time from its deadline."""
+    """Makes the reads that prepare one call, and deducts the time that they take from that call's deadline."""
 
     def __init__(self, client: NodeClient, deadline: float | None) -> None:
         self._client = client
         self.deadline = deadline
-        """The seconds that are left. With None, each call has its usual deadline."""
+        """The remaining time in seconds. With None, each call has its default deadline."""
 
     def read(self, method: str, **arguments: Value) -> Value:
-        """Make a call that changes nothing, and return its result. Raises `Unavailable` if none comes in time."""
+        """Make a read-only call, and return its result. Raises `Unavailable` on timeout."""
         client = self._client
         outgoing = client.outgoing(method, arguments, None)
         if self.deadline is not None:
@@ -40,7 +40,7 @@ class Preparation:
         return result
 
     def is_repetition(self) -> bool:
-        """Return True if the node keeps a result for the prepared call: see `internal.repetitions`."""
+        """Return True if the node already has a result for the prepared call. See `internal.repetitions`."""
         ident = upcoming_id()
         try:
             return ident is not None and bool(self.read("has_result", ident=ident))

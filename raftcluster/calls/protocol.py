@@ -1,8 +1,9 @@
-"""The protocol between a node and other processes of its host, on the control and on the worker socket. This module is
-pure.
+"""The wire protocol of the control and worker sockets, between a node and other processes on its host.
 
-A frame is a length (4 bytes, big endian) and a msgpack array of messages. Messages that are ready at the same time
-share a frame.
+This module is pure.
+
+A frame is a length (4 bytes, big endian) followed by a msgpack array of messages. Messages that are ready at the same
+time share a frame.
 
     client   [number, call, arguments, request id]      a call or a stream
              [number, call, [arguments], None]          a call that has a `Shortcut`
@@ -14,19 +15,21 @@ share a frame.
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
              [0, ERROR, {..., "facts": {...}}]          a refusal; one for too many connections has the facts
 
-A node since 0.5 takes frames of `limits.REQUEST_FRAME_BYTES`. Its answers to a worker have at most
-`limits.WORKER_FRAME_BYTES`, or `limits.FRAME_BYTES` after a "hello".
+Since 0.5, a node accepts frames of up to `limits.REQUEST_FRAME_BYTES`. Its answers to a worker are limited to
+`limits.WORKER_FRAME_BYTES`, or to `limits.FRAME_BYTES` after a "hello".
 
-Since 0.6 a node sends BEGUN to a client whose "hello" is as new, before it executes a call that has a request id. It
-does so for the first such call on a connection, and then at most once a second. A worker that repeats a call appends
-the index of its first attempt to the request id, in 8 bytes. If the cluster has forgotten results since that index, and
-has none for the id, the command is not executed, and its outcome is unknown.
+Since 0.6, a node sends BEGUN before it executes a call that has a request id, if the client's "hello" is also from 0.6
+or later. It does so for the first such call on a connection, and then at most once a second. A worker that retries a
+call appends the index of its first attempt to the request id, as 8 bytes. If the cluster has discarded results since
+that index and has no result for the id, the command is not executed, and its outcome is unknown.
 
-A text with surrogates, such as an 8-bit address, is no valid msgpack. Arguments that have one are sent as the bytes of
-`codec.pack_with_surrogates`. A client that has done so may get values in that form, with WRAPPED added to their kind.
+A string with surrogates, such as an 8-bit address, is not valid msgpack. Arguments that contain one are sent as the
+bytes of `codec.pack_with_surrogates`. A client that has done so may also receive values in that format, with WRAPPED
+added to their kind.
 
-The client chooses the numbers, from 1 on, each once per connection. Answers come in any order. The client's first frame
-has no messages; the control socket answers it with the node's facts, which the worker socket sends unasked.
+The client chooses the call numbers, starting at 1, and uses each only once per connection. Answers may arrive in any
+order. The client's first frame contains no messages. The control socket answers it with the node's facts, while the
+worker socket sends them unprompted.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.request_ids import ID_BYTES
 
 WORKER_MESSAGES: Final = 1_024
-"""A worker's frame may have this many messages."""
+"""Maximum number of messages in a worker's frame."""
 
 
 VERSION: Final = 2
@@ -51,7 +54,7 @@ LENGTH_BYTES: Final = 4
 VALUE, ERROR, ITEM, END, BEGUN = range(5)
 INDEX_BYTES: Final = 8
 MINOR_0_6: Final = 5
-"""Since this release a repeated call tells the index at which its first attempt began."""
+"""The first release in which a retried call includes the index at which its first attempt started."""
 WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
@@ -74,17 +77,17 @@ class CallRequest(NamedTuple):
 
 
 class FrameReader:
-    """The frames in a stream of bytes."""
+    """Splits a byte stream into frames."""
 
     def __init__(self, limit: int = limits.WORKER_FRAME_BYTES) -> None:
         self._buffer = bytearray()
         self._limit = limit
         self.size = 0
-        """The length of the frame that `next` has just returned or waits for. It is 0 if that is not known yet."""
+        """The length of the frame that `next` just returned or is waiting for, or 0 if it is not known yet."""
 
     @property
     def is_unfinished(self) -> bool:
-        """True if the beginning of a frame has arrived. Ask this after `next` has returned None."""
+        """True if part of a frame has arrived. Meaningful only after `next` has returned None."""
         return bool(self._buffer)
 
     def feed(self, data: bytes | memoryview) -> None:
@@ -111,7 +114,7 @@ class FrameReader:
         return messages
 
     def take_awaited(self) -> bytes | None:
-        """Remove the frame that `next` has waited for, and return it packed. Return None if it is not whole yet."""
+        """Remove the frame that `next` was waiting for and return it still packed, or None if it is incomplete."""
         end = LENGTH_BYTES + self.size
         if len(self._buffer) < end:
             return None
@@ -141,12 +144,12 @@ def frames(packed: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def frame_of_one(packed: bytes) -> bytes:
-    """Return the frame for a single packed message, at less cost than `frames`."""
-    return framed(b"\x91" + packed)  # This byte begins an array of one item.
+    """Return the frame for a single packed message. Cheaper than `frames`."""
+    return framed(b"\x91" + packed)  # The msgpack header of a one-item array.
 
 
 def framed(body: bytes) -> bytes:
-    """Return `body` with its length before it."""
+    """Return `body` prefixed with its length."""
     return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
 
@@ -162,16 +165,16 @@ def packed_request(
     frame_bytes: int = limits.WORKER_FRAME_BYTES,
     is_plain: bool = False,
 ) -> bytes:
-    """Return a client's message. With `is_plain` the caller has made sure that the arguments are plain values.
+    """Pack a client's message. With `is_plain`, the caller guarantees that the arguments are plain values.
 
-    Raises `FrameError` if the message is too large or no plain value.
+    Raises `FrameError` if the message is too large or is not a plain value.
     """
     try:
         packed = _packed([number, method, arguments, ident], frame_bytes)
     except _HasSurrogates:
         wrapped = _packed(arguments, frame_bytes, codec.pack_with_surrogates)
         return _packed([number, method, wrapped, ident], frame_bytes)
-    # The node would close the connection, with the calls of all threads.
+    # Check this here, or the node would close the connection and fail the calls of all threads.
     if not is_plain and not codec.is_readable(codec.join([packed])):
         raise FrameError(f"an argument of {method} is no plain value", subject="frame", remedy=codec.PLAIN)
     return packed
@@ -180,7 +183,7 @@ def packed_request(
 def packed_answer(
     number: int, kind: int, value: Value, frame_bytes: int = limits.WORKER_FRAME_BYTES, *, may_wrap: bool = False
 ) -> bytes:
-    """Return a node's message. If that is too large or no plain value, return an ERROR instead."""
+    """Pack a node's message. If it is too large or is not a plain value, return a packed ERROR instead."""
     try:
         try:
             return _packed([number, kind, value], frame_bytes)
@@ -194,12 +197,12 @@ def packed_answer(
 
 
 def packed_result(number: int, value: bytes) -> bytes:
-    """Return the message for a VALUE that is packed already, since many calls may have the same result."""
+    """Return the message for an already packed VALUE, so that a result shared by many calls is packed once."""
     return codec.pack((number, VALUE, None))[:-1] + value  # None is one byte.
 
 
 def request(message: Value) -> CallRequest:
-    """Read a client's message. Raises `FrameError`."""
+    """Parse a client's message. Raises `FrameError`."""
     if type(message) is list and len(message) == 4:
         number, method, _, ident = message
         if (
@@ -213,12 +216,12 @@ def request(message: Value) -> CallRequest:
 
 
 def repeated_id(ident: bytes, first_index: int) -> bytes:
-    """Return the request id as the repetition of a call sends it."""
+    """Return the request id in the form that a retry sends: with `first_index` appended."""
     return ident + first_index.to_bytes(INDEX_BYTES, "big")
 
 
 def split_id(sent: bytes | None) -> tuple[bytes | None, int | None]:
-    """Return the request id of a message, and the index of the call's first attempt if it is a repetition."""
+    """Return a message's request id and, if the message is a retry, the index of the call's first attempt."""
     if sent is None or len(sent) != ID_BYTES + INDEX_BYTES:
         return sent, None
     return sent[:ID_BYTES], int.from_bytes(sent[ID_BYTES:], "big")
@@ -238,7 +241,7 @@ def answer(message: Value) -> tuple[int, int, Value]:
 
 
 def lone_value(data: bytes, number: int) -> tuple[int, Value] | None:
-    """Return the kind and value if `data` is one whole frame with only the VALUE of this call, and otherwise None."""
+    """Return the kind and value if `data` is exactly one frame with only the VALUE for call `number`, else None."""
     if int.from_bytes(data[:LENGTH_BYTES], "big") != len(data) - LENGTH_BYTES:
         return None
     try:
@@ -249,7 +252,7 @@ def lone_value(data: bytes, number: int) -> tuple[int, Value] | None:
 
 
 class _HasSurrogates(FrameError):
-    """A value cannot be packed in the usual way."""
+    """A value contains a string with surrogates, so it cannot be packed in the usual way."""
 
 
 def _packed(message: Value, frame_bytes: int, pack: Callable[[Value], bytes] = codec.pack) -> bytes:
@@ -272,7 +275,7 @@ def plain(value: object) -> Value:
     """Convert `value` for msgpack: records become dicts, sequences become lists, and sets become sorted lists."""
     if type(value) in _SCALARS:
         return value
-    if type(value) is list:  # Long pages of records are converted while checks wait.
+    if type(value) is list:  # Fast path: checks have to wait while long pages of records are converted.
         return [each if type(each) in _SCALARS else plain(each) for each in value]
     if type(value) is dict and _SCALARS.issuperset(map(type, value)):
         return {key: each if type(each) in _SCALARS else plain(each) for key, each in value.items()}
@@ -290,13 +293,13 @@ def plain(value: object) -> Value:
 
 
 def describe(error: RaftclusterError) -> Value:
-    """Return an error as it travels, with the nearest of the classes in `raftcluster.errors`."""
+    """Serialize an error, naming its nearest base class in `raftcluster.errors`."""
     known = next(each.__name__ for each in type(error).__mro__ if ERRORS.get(each.__name__) is each)
     return {"class": known, **error.as_dict()}
 
 
 def revive(described: Value) -> RaftclusterError:
-    """Return the error that `describe` has described. Raises `FrameError`."""
+    """Rebuild an error from the result of `describe`. Raises `FrameError`."""
     if not isinstance(described, dict) or not isinstance(described.get("message"), str):
         raise FrameError("a malformed error", subject="frame")
     kind = ERRORS.get(str(described.get("class")), RaftclusterError)

@@ -1,12 +1,12 @@
-"""Which release has added which calls and arguments. This module is pure.
+"""Records which release added which calls and arguments. This module is pure.
 
-During an upgrade a client reaches a node of an earlier release. Its connection then passes each call through
-`for_older_node`. So the code that makes a call need not know the node's release, and catches `NodeTooOld` if it can do
-without the call.
+During an upgrade, a client may talk to a node of an earlier release. Its connection then passes each call through
+`for_older_node`. Code that makes a call therefore need not know the node's release, and can catch `NodeTooOld` if the
+call is optional.
 
-The row of a released version never changes, because its nodes are known by the row's `minor`. Enter a new call or
-argument in the row of the version that is not released yet. If `RELEASES` has no such row, add one with the next
-`minor`. A test compares the rows with what each release has recorded.
+The row of a released version never changes, because its nodes are identified by the row's `minor`. Add a new call or
+argument to the row of the unreleased version. If `RELEASES` has no such row, add one with the next `minor`. A test
+compares the rows with what each release recorded.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from raftcluster.errors import Rejected
 
 
 class Additions(NamedTuple):
-    """What one release has added to the calls."""
+    """The calls and arguments that one release added."""
 
     release: str
     minor: int
-    """The number that a node of this release has in its facts. The later build of 0.1 has that of 0.2."""
+    """The number that a node of this release reports in its facts. The later build of 0.1 reports the same as 0.2."""
     calls: Sequence[str]
     arguments: Mapping[str, Sequence[str]]
-    """The added arguments of earlier calls. The default of each is False, None, 0 or empty."""
+    """The arguments added to existing calls, by call name. Each defaults to False, None, 0 or an empty value."""
 
 
 RELEASES: Final = (
@@ -77,7 +77,7 @@ MINOR: Final = RELEASES[-1].minor
 
 RESTART_NODE: Final = "restart the node: it runs an older version than this process"
 _DISPENSABLE: Final = ("applied", "author", "caller", "force", "look_at")
-"""A node that lacks one of these arguments does what was asked without it."""
+"""Arguments that can be dropped for a node that lacks them, because it does what was asked anyway."""
 
 
 class NodeTooOld(Rejected):
@@ -85,7 +85,7 @@ class NodeTooOld(Rejected):
 
 
 def for_older_node(minor: int, call: str, arguments: Value) -> Value:
-    """Return the arguments of a call without those that the node may not know. Raises `NodeTooOld` if it needs them."""
+    """Return a call's arguments without those that the node may not know. Raises `NodeTooOld` if they are needed."""
     for added in RELEASES:
         is_lacking = minor < added.minor
         if is_lacking and call in added.calls:

@@ -1,4 +1,4 @@
-"""Wakes a worker's callers that wait in line, as for a lease, when the node reports a change of the state machine."""
+"""Wakes a worker's queued waiters, such as those for a lease, when the node reports a state machine change."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from raftcluster.internal.waiting.lines import Lines, Outlook
 T = TypeVar("T")
 
 CHANGES: Final = "changes.watch"
-"""This is the name of the stream. A node of release 0.2 refuses it, and the lines then poll."""
+"""The name of the change notification stream. A node of release 0.2 refuses it, and waiters then poll."""
 REQUEST_SECONDS: Final = 1.0
-"""After the node has refused or ended the stream, it is asked again after this time. It may have been upgraded."""
+"""Delay before the stream is requested again after the node refused or ended it. The node may have been upgraded."""
 
 
 class RemoteLines(Lines):
-    """The `Lines` at one state machine, in a worker."""
+    """A worker's wait queues (`Lines`) for one state machine."""
 
     def __init__(self, client: NodeClient, machine: str) -> None:
         self._client = client
@@ -36,14 +36,14 @@ class RemoteLines(Lines):
     def _begin(self) -> None:
         super()._begin()
         self._is_signalled = False
+        # The stream's call number, from its request until it ends.
         self._stream: int | None = None
-        """This is the number of the stream, from its request to its end."""
         self._next_request = 0.0
 
     async def await_(
         self, name: str, seconds: float, look: Callable[[], Awaitable[Outlook]], attempt: Callable[[bool], Awaitable[T]]
     ) -> T:
-        """Do as `Lines.await_` does. An attempt may use the node's id and name, and does not block for them."""
+        """Wait like `Lines.await_`, but fetch the node's facts first, so that an attempt never blocks on them."""
 
         async def connected_attempt(is_repeated: bool) -> T:
             await self._client.connection().await_about(self._client.patience())
@@ -52,7 +52,7 @@ class RemoteLines(Lines):
         return await super().await_(name, seconds, look, connected_attempt)
 
     def _expect_signals(self) -> bool:
-        """Ask for the stream if there is none. Its first item makes the lines look again, so they miss no change."""
+        """Request the stream if there is none. Its first item makes the waiters recheck, so they miss no change."""
         connection = self._client.connection()
         with self._lock:
             if self._stream is None and time.monotonic() >= self._next_request:
@@ -65,7 +65,7 @@ class RemoteLines(Lines):
         return Unavailable("the worker was closed", subject=self._client.path)
 
     def _on_answer(self, connection: NodeConnection, kind: int, value: Value) -> None:
-        """Pass on a change, or the end of the stream. This runs on the connection's thread."""
+        """Signal a change, or the end of the stream, to the waiters. Runs on the connection's thread."""
         with self._lock:
             stream = self._stream
             if stream is None:
@@ -75,7 +75,7 @@ class RemoteLines(Lines):
                 connection.notify(stream, MORE, 1)
             else:
                 self._stream = None
-                if kind == ITEM:  # The last caller has left its line, so the worker ends the stream.
+                if kind == ITEM:  # The last waiter has left, so cancel the stream.
                     connection.notify(stream, CANCEL, None)
                 else:
                     self._next_request = time.monotonic() + REQUEST_SECONDS

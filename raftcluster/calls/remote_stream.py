@@ -1,9 +1,9 @@
-"""A stream of the node in another process.
+"""The client side of a node's stream.
 
-It is a cursor (see `raftcluster.internal.waiting.aio`) over the items that the connection receives. The node is at most
-`limits.WORKER_WINDOW` items ahead of the reader. When a worker's connection is lost, an endless stream continues at its
-position, and yields each item once. Other streams are repeated on the next connection if they have delivered nothing
-yet.
+A stream is a cursor (see `raftcluster.internal.waiting.aio`) over the items that the connection receives. The node
+stays at most `limits.WORKER_WINDOW` items ahead of the reader. When a worker's connection is lost, an endless stream
+resumes at its position, and yields each item only once. Other streams are retried on the next connection if they have
+not delivered anything yet.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class _End(Exception):
 
 
 class Origin(NamedTuple):
-    """A call that returns the position at which a stream begins. If it returns None, the argument `since` counts."""
+    """A call that returns a stream's starting position. If it returns None, the `since` argument applies."""
 
     method: str
     arguments: dict[str, Value]
@@ -44,7 +44,7 @@ class RemoteCursor:
         self, client: NodeClient, call: Call, arguments: dict[str, Value], origin: Origin | None = None
     ) -> None:
         self.on_item: Callable[[], None] = lambda: None
-        """This is called on the connection's thread when there is something to take."""
+        """Called on the connection's thread when there is something to take."""
         self._client = client
         self._call = call
         self._arguments = arguments
@@ -52,17 +52,17 @@ class RemoteCursor:
         self._connection: NodeConnection | None = None
         self._number = 0
         self._received: deque[tuple[int, Value]] = deque()
+        # Number of items taken since the last MORE.
         self._taken = 0
-        """The number of items since the last MORE."""
         self._has_begun = False
         self._position: Value = None
+        # Number of received items that have the latest position.
         self._at_position = 0
-        """The number of received items with the last position."""
+        # How many of those items the node will send again after a resumption.
         self._repeated = 0
-        """The number of those that the node will repeat."""
 
     def begin(self) -> None:
-        """See `Cursor`."""
+        """Find the starting position, and request the stream. See `Cursor`."""
 
         async def blocking_call(method: str, **arguments: Value) -> Value:
             return self._client.call(method, **arguments)
@@ -70,11 +70,11 @@ class RemoteCursor:
         run_blocking(self._begin(blocking_call))
 
     async def abegin(self) -> None:
-        """See `AwaitedCursor`."""
+        """The asyncio version of `begin`. See `AwaitedCursor`."""
         await self._begin(self._client.acall)
 
     async def _begin(self, call: Callable[..., Awaitable[Value]]) -> None:
-        """Find the position with `call`, and ask for the stream."""
+        """Find the starting position through `call`, and request the stream."""
         if self._origin is not None:
             position = await call(self._origin.method, **self._origin.arguments)
             if position is not None:
@@ -92,14 +92,14 @@ class RemoteCursor:
             raise
 
     async def afetch(self) -> Idle | None:
-        """See `AwaitedCursor`. `fetch` never waits."""
+        """The asyncio version of `fetch`, which never blocks. See `AwaitedCursor`."""
         return self.fetch()
 
     def passed(self) -> None:
-        """Nothing is recorded."""
+        """Do nothing: this cursor does not record which items were processed."""
 
     def take(self) -> Value | None:
-        """See `Cursor`."""
+        """Return the next received item, or None if none is ready. See `Cursor`."""
         if not self._received or self._received[0][0] != ITEM:
             return None
         self._taken += 1
@@ -109,7 +109,7 @@ class RemoteCursor:
         return self._received.popleft()[1]
 
     def fetch(self) -> Idle | None:
-        """See `Cursor`. Raises the node's error, or `_End`."""
+        """Return None if an item is ready, or else `Idle`. Raises the node's error, or `_End`. See `Cursor`."""
         if not self._received:
             return Idle()
         kind, value = self._received[0]
@@ -121,7 +121,7 @@ class RemoteCursor:
         raise _End
 
     def close(self) -> None:
-        """End the stream at the node, without waiting. Calling it again does nothing."""
+        """Cancel the stream on the node, without waiting. Idempotent."""
         connection = self._connection
         self._connection = None
         if connection is not None:
@@ -156,7 +156,7 @@ class RemoteCursor:
         self.on_item()
 
     def _resume(self, lost: Disconnected) -> RaftclusterError | None:
-        """Continue on the worker's next connection. Returns the error if that is impossible."""
+        """Resume the stream on the worker's next connection. Return the error if that is impossible."""
         if self._has_begun and not self._call.resumption:
             return Unavailable(lost.message, subject=lost.subject, remedy="ask again")
         self._repeated = self._at_position
@@ -167,7 +167,7 @@ class RemoteCursor:
         return None
 
     def _is_new(self, item: Value) -> bool:
-        """Record the item's position. Returns False if it was received before."""
+        """Record the item's position. Return False if the item is a duplicate."""
         self._has_begun = True
         if (resumption := self._call.resumption) is not None:
             position = item[resumption.field]
@@ -184,7 +184,7 @@ class RemoteIteration(Iteration[Value]):
     """An iterator over a stream of the node. It ends with the stream."""
 
     def __init__(self, remote: RemoteCursor, cursor: Cursor[Value] | None = None) -> None:
-        """`cursor` reads from `remote`, if it is not read directly."""
+        """Iterate over `remote`, or over `cursor` if given, which must itself read from `remote`."""
         super().__init__(cursor or remote)
         self._end_stream = _attach(self, remote)
 
@@ -196,13 +196,13 @@ class RemoteIteration(Iteration[Value]):
             raise StopIteration from None
 
     def close(self) -> None:
-        """End the stream and the iteration, even if that waits in another thread. Calling it again does nothing."""
+        """End the stream and the iteration, even if another thread is waiting on it. Calling it again does nothing."""
         super().close()
         self._end_stream()
 
 
 class AsyncRemoteIteration(AsyncIteration[Value]):
-    """Does the same as `RemoteIteration`, for asyncio."""
+    """The asyncio version of `RemoteIteration`."""
 
     def __init__(self, remote: RemoteCursor, cursor: Cursor[Value] | None = None) -> None:
         super().__init__(cursor or remote)
@@ -229,7 +229,7 @@ class StreamClient(NodeClient):
         return RemoteIteration(self._cursor(method, arguments))
 
     def astream(self, method: str, **arguments: Value) -> AsyncRemoteIteration:
-        """Do as `stream` does, for `async for`."""
+        """The asyncio version of `stream`, for `async for`."""
         return AsyncRemoteIteration(self._cursor(method, arguments))
 
     def _cursor(self, method: str, arguments: dict[str, Value]) -> RemoteCursor:
@@ -237,7 +237,7 @@ class StreamClient(NodeClient):
 
 
 def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list[Value]:
-    """Return the items of a stream that is only a long result, and so has the time limit of a call."""
+    """Return all items of a stream that merely carries a long result, and so has the timeout of a plain call."""
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
     connection = client.connection()
     try:
@@ -250,7 +250,7 @@ def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:
     """Signal new items to `iteration`, and return a function that ends the stream.
 
-    The stream also ends when the iteration is dropped.
+    The stream also ends when the iteration is garbage-collected.
     """
     signal = weakref.WeakMethod(iteration.signal)
 

@@ -1,10 +1,11 @@
-"""Queries of a state machine's tables from another process.
+"""Queries on a state machine's tables from another process.
 
-A function cannot be sent to the node, but its reads can. It runs in the client's process on the rows that are known
-there. When it needs another row it is stopped, the node reads all rows that it has needed so far between two log
-entries, and it runs again. Its result is therefore consistent, as in the node's process. It runs once more than it
-needs rows, and must only read. All runs get the time of the first: a function that derives its keys from the time would
-never end otherwise.
+A query function cannot be sent to the node, but its reads can. The function runs in the client's process, on the rows
+fetched so far. When it needs another row, it is aborted, the node reads all rows needed so far between two log entries,
+and the function is re-run. Its result is therefore as consistent as it would be in the node's process.
+
+The function runs once for each row that it needs, plus once more, so it must do nothing but read. All runs see the
+cluster time of the first run; otherwise, a function that derives its keys from the time would never finish.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ from raftcluster.machine import ReadTables
 
 T = TypeVar("T")
 Read = tuple[Value, ...]
-"""(table, key), or (table, start, stop, limit) for a scan."""
+"""One read: (table, key), or (table, start, stop, limit) for a scan."""
 
 
 class _Unread(BaseException):
-    """Stops the function. Its own `except Exception` does not catch this."""
+    """Aborts the query function. As a `BaseException`, it is not caught by the function's `except Exception`."""
 
 
 class _Rows:
-    """The tables with the rows that were read."""
+    """A view of the tables that contains only the rows fetched so far."""
 
     def __init__(self, rows: dict[Read, Value]) -> None:
         self._rows = rows
@@ -51,7 +52,7 @@ async def run_query(
 ) -> T:
     """Return the result of `read(tables, cluster_time_ms)`. Only `rows` may suspend this coroutine.
 
-    `rows(reads)` asks the node, and returns the cluster's time and the result of each read.
+    `rows(reads)` queries the node, and returns the cluster time and the result of each read.
     """
     wanted: list[Read] = []
     now, found = await rows(wanted)

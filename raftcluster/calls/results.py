@@ -1,6 +1,6 @@
 """The types of the dicts that the core's calls return to workers and clients.
 
-Where the node returns a record, that record describes the fields, and a test keeps the two alike.
+Where the node returns a record, the record's class documents the fields, and a test keeps the two in sync.
 """
 
 from typing import Literal, NotRequired, TypedDict
@@ -237,11 +237,11 @@ class IssuedInvitationDict(TypedDict):
     host: str
     port: int
     needs_app: NotRequired[bool]
-    """This is present if `raftcluster join` needs the option --app."""
+    """Present if `raftcluster join` needs the --app option."""
 
 
 class BackupScheduleDict(TypedDict, total=False):
-    """The schedule of backups and its files. It is empty if there is no schedule."""
+    """The backup schedule and its files. Empty if there is no schedule."""
 
     folder: str
     every: float
@@ -277,7 +277,7 @@ class DeskLinkDict(TypedDict):
 
 
 class TeardownProgressDict(TypedDict, total=False):
-    """How far `destroy` has got. Before it begins, `event_id` is None and there is no other key."""
+    """The progress of `destroy`. Before it starts, `event_id` is None and there are no other keys."""
 
     event_id: str | None
     signed: list[str]

@@ -1,7 +1,7 @@
-"""The way of the calls that do not wait: callbacks, streams and asyncio share one socket, which a thread serves.
+"""The path for non-blocking calls: callbacks, streams and asyncio share one socket, served by one thread.
 
-The thread starts with the first such call. Callers put their calls into a queue, without a lock, and calls that are
-ready at the same time share a write. A worker's socket is made again whenever it is lost.
+The thread starts with the first such call. Callers append their calls to a queue without taking a lock, and calls that
+are ready at the same time share a write. A worker's socket is reconnected whenever it is lost.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ if TYPE_CHECKING:
     import asyncio
 
 EXPIRY_INTERVAL: Final = 0.02
-"""The deadlines of the pending calls are looked at no more often than this, because there may be thousands."""
+"""Minimum interval between checks of the pending calls' deadlines, because there may be thousands of calls."""
 MAX_SLEEP_SECONDS: Final = 1.0
-"""The thread cannot be woken if the program has closed all its descriptors, so it never sleeps longer than this."""
+"""Maximum time that the thread sleeps, because it cannot be woken if the application closes all descriptors."""
 
 _Result = tuple["asyncio.Future[Answer]", Answer]
 
 
 class SharedSocket:
-    """A socket with its thread. Any thread may call the public methods, unless they say otherwise."""
+    """A socket and the thread that serves it. The public methods are thread-safe unless noted otherwise."""
 
     def __init__(self, node: KnownNode, pool: SocketPool) -> None:
         self.has_started = False
@@ -49,32 +49,32 @@ class SharedSocket:
         self._queue: deque[PendingCall | Callable[[], None]] = deque()
         self._supervised = SupervisedPart("raftcluster-worker")
         self._bell = Doorbell(self._wake)
+        # Several callers may race to start a thread. All threads but the first in this list exit immediately.
         self._threads: list[threading.Thread] = []
-        """Several callers may start a thread at the same time. All but the first in this list end at once."""
-        # Only the thread changes the following.
+        # Only the socket's thread modifies the following attributes.
         self._conversation = Conversation(node)
         self.pending = self._conversation.pending
-        """The thread has taken these calls and streams, and they have not ended."""
+        """The unfinished calls and streams that the thread has taken from the queue."""
         self._socket: NodeSocket | None = None
+        # A socket pair for wakeups. The thread waits on the first socket, and a byte sent on the second wakes it.
         self._wakers: tuple[GuardedSocket, ...] = ()
-        """A byte on the second socket of this pair wakes the thread, which waits for the first."""
         self._pauses = retry_pauses()
         self._connect_at = 0.0
         self._expire_at = 0.0
+        # Results for the callers' event loops, batched so that each loop is woken only once.
         self._results: dict[asyncio.AbstractEventLoop, list[_Result]] = {}
-        """These results are for the event loops of callers, which are woken once for all of them."""
 
     def is_connected(self) -> bool:
-        """Return True if the thread runs, and has a socket that the node has greeted."""
+        """Return True if the thread is running and has a socket that the node has greeted."""
         socket = self._socket
         return socket is not None and socket.minor is not None and not sys.is_finalizing()
 
     def is_current_thread(self) -> bool:
-        """Return True in a callback."""
+        """Return True if called on the socket's thread, that is, from a callback."""
         return bool(self._threads) and self._threads[0].ident == threading.get_ident() and self._threads[0].is_alive()
 
     def start(self) -> None:
-        """Start the thread unless it runs. Raises `Unavailable` if that is impossible."""
+        """Start the thread unless it is already running. Raises `Unavailable` if it cannot be started."""
         if sys.is_finalizing():
             raise Unavailable(
                 "Python is exiting, and runs no threads", subject="thread", remedy="use a call that waits"
@@ -85,42 +85,42 @@ class SharedSocket:
                 thread.start()
             except RuntimeError as error:
                 raise Unavailable(str(error), subject="thread", remedy="use a call that waits") from error
-            self._threads.append(thread)  # It may not have entered itself yet, and `join` needs it.
+            self._threads.append(thread)  # The thread may not have added itself yet, and `join` needs it.
             self.has_started = True
 
     def start_if_possible(self) -> None:
-        """Start the thread for calls that can also do without it."""
-        # Under gevent it is a greenlet of its starter's native thread, and only the main one keeps running greenlets.
+        """Start the thread on a best-effort basis, for calls that can also do without it."""
+        # Under gevent, it is a greenlet on the starter's native thread, and only the main thread keeps running those.
         if isinstance(_thread.start_new_thread, BuiltinFunctionType) or threading.get_native_id() == os.getpid():
             with suppress(Unavailable):
                 self.start()
 
     def put(self, pending: PendingCall) -> None:
-        """Begin a call, whose `on_answer` will be called on the thread, or else raise `Unavailable`."""
+        """Start a call, whose `on_answer` will be called on the socket's thread, or raise `Unavailable`."""
         if not self.has_started or sys.is_finalizing():
             self.start()
         self._queue.append(pending)
         if self._node.is_closed:
-            with suppress(ValueError):  # The thread has taken the call, and fails it.
+            with suppress(ValueError):  # The thread has already taken the call, and will fail it.
                 self._queue.remove(pending)
                 raise self._node.closed_error()
         self._bell.ring()
 
     def notify(self, number: int, method: str, arguments: Value) -> None:
-        """Send MORE or CANCEL about a stream."""
+        """Send MORE or CANCEL for a stream."""
         self._queue.append(lambda: self._conversation.notify(number, method, arguments))
         self._bell.ring()
 
     def resolve(self, future: asyncio.Future[Answer], kind: int, value: Value) -> None:
-        """Give an answer to a task. Only the thread may call this."""
+        """Queue an answer for an asyncio future. Only the socket's thread may call this."""
         self._results.setdefault(future.get_loop(), []).append((future, (kind, value)))
 
     def close(self) -> None:
-        """Have the thread fail the pending calls and end, after the client was marked as closed."""
+        """Make the thread fail the pending calls and exit. The client must already be marked as closed."""
         self._wake()
 
     def join(self) -> None:
-        """Wait for the end of the thread."""
+        """Wait for the thread to exit."""
         for thread in self._threads[:1]:
             join_thread(thread)
 
@@ -129,14 +129,14 @@ class SharedSocket:
             if socket.is_open():
                 socket.send(b"\0")
 
-    # ---- The thread
+    # ---- The socket's thread
 
     def _run(self, thread: threading.Thread) -> None:
         self._threads.append(thread)
         if self._threads[0] is not thread:
             return
         while not self._node.is_closed:
-            if os.getpid() != self._process:  # A greenlet lives on in a fork, but its calls belong to the parent.
+            if os.getpid() != self._process:  # A greenlet survives a fork, but its calls belong to the parent.
                 return
             try:
                 self._turn()
@@ -151,7 +151,7 @@ class SharedSocket:
             self._socket.socket.close()
 
     def _turn(self) -> None:
-        """Send what is new, wait for something to happen, and pass on what has come."""
+        """Run one iteration of the loop: send new calls, wait for activity, and dispatch the answers."""
         self._keep_wakers()
         self._take_queue()
         now = time.monotonic()
@@ -159,12 +159,12 @@ class SharedSocket:
             self._connect(now)
         if self._socket is not None:
             self._socket.write(self._conversation)
-        if now >= self._expire_at or not self.is_connected():  # Without a node, patience ends before the deadline.
+        if now >= self._expire_at or not self.is_connected():  # Without a node, `patience` expires sooner.
             self._expire_at = now + max(EXPIRY_INTERVAL, self._conversation.expire(now))
         self._wake_loops()
         ready = self._sleep(now)
-        self._bell.mute()  # Callbacks often make the next calls, which the next turn takes anyway.
-        # Each needless read would hand the GIL to the program, and have to wait for it.
+        self._bell.mute()  # Callbacks often make more calls, which the next iteration picks up anyway.
+        # Each needless read would release the GIL to the application, and then have to wait to get it back.
         for waker in self._wakers[:1]:
             if waker.is_open() and waker.fileno() in ready and waker.receive() is None:
                 waker.close()
@@ -172,7 +172,7 @@ class SharedSocket:
         self._wake_loops()
 
     def _keep_wakers(self) -> None:
-        """Make the pair of sockets that wakes the thread, if there is none or it was closed."""
+        """Create the socket pair that wakes the thread, if there is none or it was closed."""
         if not self._wakers or self._wakers[0].fileno() < 0:
             self._wakers = ()
             with suppress(OSError):  # No descriptor is free, so `_sleep` is brief.
@@ -183,7 +183,7 @@ class SharedSocket:
         while self._queue:
             try:
                 item = self._queue.popleft()
-            except IndexError:  # The client is closed, and a caller has taken its call back.
+            except IndexError:  # The client is closed, and a caller has withdrawn its call.
                 return
             if isinstance(item, PendingCall):
                 self._conversation.add(item)
@@ -193,7 +193,7 @@ class SharedSocket:
                 item()
 
     def _connect(self, now: float) -> None:
-        """Take a socket of the pool, because the process may have lost the right to connect, or else make one."""
+        """Take an idle socket from the pool, since the process may no longer be allowed to connect, or open one."""
         self._socket = self._pool.take_idle()
         if self._socket is None:
             self._socket = NodeSocket.connect(self._node)
@@ -204,7 +204,7 @@ class SharedSocket:
             self._conversation.on_socket(self._socket.minor)
 
     def _sleep(self, now: float) -> Collection[int]:
-        if self._node.is_closed:  # The byte that `close` has sent may have been taken already.
+        if self._node.is_closed:  # The wakeup byte from `close` may already have been consumed.
             return ()
         seconds = min(self._expire_at - now, MAX_SLEEP_SECONDS if self._wakers else EXPIRY_INTERVAL)
         if self._socket is None:

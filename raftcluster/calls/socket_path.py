@@ -1,4 +1,4 @@
-"""The path of a Unix socket, in a form that stays right when the program changes its working directory."""
+"""The path of a Unix socket, in a form that stays valid when the application changes its working directory."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Final
 
 _LONGEST_PATH_BYTES: Final = 107
-"""Linux takes no longer path for a Unix socket."""
+"""Maximum length of a Unix socket path on Linux."""
 
 
 def lasting_path(path: str | os.PathLike[str]) -> str:
     """Return the absolute path. A relative one stays as it is if the absolute one would be too long for a socket."""
     given = os.fspath(path)
-    if given.startswith("\0") or (":" in given and not os.path.exists(given)):  # It is abstract, or a network address.
+    if given.startswith("\0") or (":" in given and not os.path.exists(given)):  # Abstract, or a network address.
         return given
     absolute = str(Path(given).absolute())
     return absolute if len(os.fsencode(absolute)) <= _LONGEST_PATH_BYTES else given

@@ -1,12 +1,12 @@
-"""The way of the calls that wait: each runs on its caller's thread, over a socket that it has to itself.
+"""The path for blocking calls: each runs on its caller's thread, with exclusive use of a pooled socket.
 
-A call takes an idle socket or makes one, and puts it back at its end. It holds no lock, so a signal's handler or a
-destructor that interrupts it simply takes another socket. The socket of a call that an exception has ended is closed.
-One whose call has only timed out is kept, because a late answer is known by its number.
+A call takes an idle socket or opens a new one, and returns it to the pool when it is done. It holds no lock, so a
+signal handler or a destructor that interrupts it simply takes another socket. If a call is aborted by an exception, its
+socket is closed. If it merely times out, the socket is kept, because a late answer can be recognized by its number.
 
-A process may be unable to make more sockets, because it has given up its rights or because a limit is reached. The pool
-also leaves the upper half of the descriptors to the program. A call that gets no socket of its own goes over the shared
-one. Until that is connected, the threads take turns with the sockets that the pool has.
+A process may be unable to open more sockets, because it has dropped its privileges or reached a limit. The pool also
+leaves the upper half of the descriptors to the application. A call that cannot get its own socket uses the shared
+socket. Until that is connected, the threads take turns with the pool's existing sockets.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from raftcluster.calls.node_socket import NodeSocket
 from raftcluster.internal.waiting.flags import Flag
 
 FIRST_RETRY_SECONDS: Final = 0.02
-"""This is the pause after a failed attempt to connect. It doubles with each further one."""
+"""Initial backoff after a failed connection attempt. It doubles with each further failure."""
 LONGEST_RETRY_SECONDS: Final = 0.5
 KEPT_SOCKETS: Final = 16
-"""A pool may always have this many sockets. It closes further ones as the calls that needed them end."""
+"""Number of sockets that a pool may always keep. Additional ones are closed as their calls finish."""
 
 
 def retry_pauses() -> Iterator[float]:
-    """Yield the pauses between attempts to connect."""
+    """Yield the exponential backoff delays between connection attempts."""
     pause = FIRST_RETRY_SECONDS
     while True:
         yield pause
@@ -39,32 +39,32 @@ def retry_pauses() -> Iterator[float]:
 
 
 class OtherWay(Protocol):
-    """What the pool needs of the `SharedSocket`, which takes the calls that get no socket of their own."""
+    """The pool's view of the `SharedSocket`, which takes over the calls that cannot get their own socket."""
 
     def is_connected(self) -> bool: ...
     def start_if_possible(self) -> None: ...
 
 
 class SocketPool:
-    """The sockets of one client in one process. Any thread may call it."""
+    """The sockets of one client in one process. Thread-safe."""
 
     def __init__(self, node: KnownNode) -> None:
         self._node = node
         self._idle: list[NodeSocket] = []
+        # One entry for each thread that is making a call, with its socket.
         self._busy: dict[Conversation | PendingCall, NodeSocket | None] = {}
-        """This has an entry for each thread that makes a call, with its socket."""
+        # Threads that could not connect. The first one gets the next idle socket.
         self._line: list[Flag] = []
-        """These threads could not connect. The first of them gets the next idle socket."""
+        # Whether the newest socket's descriptor was in the upper half of the allowed range.
         self._is_crowded = False
-        """True if the newest socket has got one of the upper half of the descriptors."""
 
     @property
     def is_busy(self) -> bool:
-        """True while a call is under way."""
+        """True while a call is in progress."""
         return bool(self._busy)
 
     def run_one(self, pending: PendingCall, other_way: OtherWay) -> list[PendingCall]:
-        """Do as `run` does for a single call, at less cost if a socket is idle."""
+        """Make a single call like `run`, with a fast path if a socket is idle."""
         if self._line or (socket := self.take_idle()) is None:
             return self.run((pending,), other_way)
         try:
@@ -83,9 +83,9 @@ class SocketPool:
     def run(
         self, calls: Sequence[PendingCall], other_way: OtherWay, first: NodeSocket | None = None
     ) -> list[PendingCall]:
-        """Make the calls, and wait until each has its `answer`. They may have begun on the socket `first`.
+        """Make the calls, and wait until each has its `answer`. They may already have started on socket `first`.
 
-        If no socket can be made and the `other_way` is connected, return the calls that are still without one.
+        If no socket can be opened and `other_way` is connected, return the calls that are still unanswered.
         """
         conversation = Conversation(self._node)
         for pending in calls:
@@ -94,7 +94,7 @@ class SocketPool:
             self._busy[conversation] = None
             if first is not None:
                 self._converse(first, conversation)
-            # The sockets of a node that has restarted are all lost, so the next one is tried without a pause.
+            # After a node restart all sockets are dead, so try the next one without a delay.
             while conversation.pending and not self._line and (socket := self.take_idle()):
                 self._converse(socket, conversation)
             if conversation.pending:
@@ -104,7 +104,7 @@ class SocketPool:
         return list(conversation.pending.values())
 
     def read_facts(self, seconds: float) -> None:
-        """Take in the facts that the node has sent. A new socket waits up to `seconds` for the first."""
+        """Read any facts that the node has sent. A new socket waits up to `seconds` for the first ones."""
         conversation = Conversation(self._node)
         end = time.monotonic() + seconds
         while socket := self.take_idle():
@@ -129,7 +129,7 @@ class SocketPool:
             socket.socket.close()
 
     def close(self) -> None:
-        """Close all sockets and wake all calls, after the client was marked as closed."""
+        """Close all sockets and wake all calls. The client must already be marked as closed."""
         self.close_idle()
         for socket in self._busy.copy().values():
             if socket is not None:
@@ -138,7 +138,7 @@ class SocketPool:
             turn.set()
 
     def _keep_connecting(self, conversation: Conversation, other_way: OtherWay) -> None:
-        """Try new sockets, and those that other threads put back, until the calls have ended."""
+        """Keep trying new sockets, and those that other threads return to the pool, until the calls finish."""
         turn = Flag()
         try:
             for pause in retry_pauses():
@@ -151,7 +151,7 @@ class SocketPool:
                 elif socket := self._connect(conversation, other_way):
                     self._converse(socket, conversation, turn)
                 elif self._node.failure is None:
-                    conversation.on_socket(None)  # The node runs, so the calls may wait until their deadline.
+                    conversation.on_socket(None)  # The node is up, so the calls may wait until their deadline.
                 else:
                     conversation.on_no_socket(time.monotonic())
                 seconds_left = conversation.expire(time.monotonic())
@@ -165,7 +165,7 @@ class SocketPool:
             self._leave_line(turn)
 
     def _connect(self, conversation: Conversation, other_way: OtherWay) -> NodeSocket | None:
-        """Return a new socket, or None if none can be made or the descriptors are left to the program."""
+        """Return a new socket, or None if connecting fails or the free descriptors are reserved for the application."""
         if self._may_have_socket(conversation):
             socket = NodeSocket.connect(self._node)
             if socket is None:
@@ -183,7 +183,7 @@ class SocketPool:
         return not self._is_crowded or conversation in islice(self._busy.copy(), KEPT_SOCKETS)
 
     def _converse(self, socket: NodeSocket, conversation: Conversation, turn: Flag | None = None) -> None:
-        """Use the socket until the calls have ended or it is lost. The caller keeps its `turn` until it is greeted."""
+        """Use the socket until the calls finish or it is lost. The caller keeps its `turn` until the greeting."""
         is_reusable = False
         try:
             self._busy[conversation] = socket
@@ -221,18 +221,18 @@ class SocketPool:
             while len(self._idle) >= kept and (surplus := self.take_idle()):
                 surplus.socket.close()
         self._idle.append(socket)
-        if self._node.is_closed:  # `close` may have come before the socket.
+        if self._node.is_closed:  # `close` may have run before the socket was returned.
             self.close_idle()
         if self._line:
             self._call_next()
 
     def _leave_line(self, turn: Flag) -> None:
-        with suppress(ValueError):  # The thread is not in the line.
+        with suppress(ValueError):  # The thread is not in the queue.
             self._line.remove(turn)
             self._call_next()
 
     def _call_next(self) -> None:
-        """Wake the first thread in the line if there is a socket for it."""
+        """Wake the first queued thread if there is an idle socket for it."""
         if self._idle:
             for turn in self._line[:1]:
                 turn.set()

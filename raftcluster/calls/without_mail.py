@@ -1,4 +1,4 @@
-"""The one error for everything that a cluster without mail lacks. It can be raised without loading the mail code."""
+"""The error for using a mail feature in a cluster without mail. It can be raised without loading the mail code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ CODE: Final = "without-mail"
 
 
 def without_mail(cluster: str, feature: str) -> Refusal:
-    """Return the error for a mail feature that is asked of the cluster with this name."""
+    """Return the error for an attempt to use the mail feature `feature` in the cluster named `cluster`."""
     error = Refusal(
         f"cluster {cluster} was created without mail, so it has no {feature}",
         subject=feature,
