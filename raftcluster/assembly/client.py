@@ -1,9 +1,11 @@
-"""`Client`: the node's API for administrators, over its control socket. The command line uses nothing else of a node.
+"""`Client`: the node's API for administrators, over its control socket.
 
-client = Client("/var/lib/raftcluster/control.sock")
-client.config.set("antispam/threshold", 5, reason="holiday wave")
-for status in client.watch_status():
-    ...
+This is the only API through which the command line talks to a node.
+
+    client = Client("/var/lib/raftcluster/control.sock")
+    client.config.set("antispam/threshold", 5, reason="holiday wave")
+    for status in client.watch_status():
+        ...
 """
 
 from __future__ import annotations
@@ -28,18 +30,18 @@ from raftcluster.server.admin import CoreClient
 class Client(CoreClient):
     """A node's API for the administrators of its host.
 
-    Its errors have the same class, code and text as in the node's own process. Every method may be called from any
-    thread and waits, except those for asyncio, whose names begin with `a`. If the cluster was created without mail, the
+    Errors have the same class, code and text as in the node's own process. Every method may be called from any thread.
+    All methods block, except the asyncio ones, whose names start with `a`. If the cluster was created without mail, the
     calls of `files`, `greylist`, `maillog`, `quarantine` and `logs` raise a `Refusal` with the code `without-mail`.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
-        """The constructor does not connect. Each call opens a connection of its own.
+        """Create a client, without connecting. Each call opens its own connection.
 
         Args:
-            path: The node's control socket, `control.sock` in its data directory. For a member of a group with
-                rights, the group's socket beside it is used.
-            timeout: The seconds for each call that is given no deadline.
+            path: The node's control socket, `control.sock` in its data directory. If the user belongs to a group with
+                access rights, that group's socket in the same directory is used.
+            timeout: The timeout in seconds for each call that is not given a deadline.
         """
         super().__init__(path, timeout=timeout)
         self.know(files.CALLS, greylist.CALLS, maillog.CALLS, quarantine.CALLS)
@@ -50,20 +52,20 @@ class Client(CoreClient):
         self.quarantine = quarantine.RemoteQuarantine(self)
 
     def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Value]:
-        """Return the mail logs of all members, merged by time, as an iteration over batches.
+        """Return the mail logs of all members, merged by time, as an iterator over batches.
 
-        Each batch is a dict. Its `entries` are pairs of a node's name and a dict as in docs/reference/mail-log.md. Its
-        `notices` are pairs of a node's name and the reason why that node does not answer; the reason is empty once it
-        answers again.
+        Each batch is a dict. Its `entries` are pairs of a node's name and a dict as described in
+        docs/reference/mail-log.md. Its `notices` are pairs of a node's name and the reason why that node is not
+        answering; the reason is empty once the node answers again.
 
         Args:
             since: The time of the first entry, in seconds since the epoch.
-            follow: Go on with new entries as they are written. Without `since`, only these are read.
+            follow: Continue with new entries as they are written. Without `since`, only new entries are read.
         """
         return RemoteIteration(LogCursor(self, since, follow))
 
     def _own_logs(self, since: float | None, *, follow: bool) -> Iteration[Value]:
-        """Do as `logs` does, for the log of this node alone."""
+        """Return batches like `logs`, but only from this node's own mail log."""
         return RemoteIteration(LogCursor(self, since, follow, own_only=True))
 
     def alogs(self, since: float | None = None, *, follow: bool = False) -> AsyncIteration[Value]:

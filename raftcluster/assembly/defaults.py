@@ -1,6 +1,6 @@
-"""The defaults of the settings for mail.
+"""Default values of the mail settings.
 
-They stand here so that `Node` and `Service` have them without loading the mail code.
+They are defined here so that `Node` and `Service` can use them without loading the mail code.
 """
 
 from typing import Final
@@ -10,6 +10,6 @@ from raftcluster.internal.limits import GIB
 POLICY_ADDRESS: Final = "inet:127.0.0.1:10023"
 """The address at which the policy server listens."""
 RELEASE_ADDRESS: Final = "127.0.0.1:9780"
-"""The address of the SMTP server that gets released mail."""
+"""The address of the SMTP server that receives released mail."""
 QUARANTINE_BYTES: Final = 5 * GIB
-"""The limit for all held messages on one host."""
+"""Maximum total size of the held messages on one host."""

@@ -1,6 +1,7 @@
-"""What programs get as `raftcluster.limits`, the module in which release 0.2 had every limit.
+"""The compatibility module behind `raftcluster.limits`, which held every limit in release 0.2.
 
-A limit is looked up in its present module, which is imported only then. Code of this library does not use this module.
+Each limit is looked up in the module that now defines it, which is imported lazily. The library's own code does not use
+this module.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from raftcluster.internal.former_names import load
 QUARANTINE_RELEASE: Final = defaults.RELEASE_ADDRESS
 QUARANTINE_STORE_BYTES: Final = defaults.QUARANTINE_BYTES
 WORKER_CALLS: Final = 64
-"""Nodes before release 0.5 refuse a connection's further calls that need a thread."""
+"""Limit on one connection's calls that need a thread. Only nodes before release 0.5 enforce it."""
 QUARANTINE_MISSED_SECONDS: Final = 86_400.0
-"""Nothing has this limit any more."""
+"""No longer used; kept for compatibility."""
 SNAPSHOT_BYTES_PER_SECOND: Final = 256 * limits.KIB
-"""Nothing has this limit any more."""
+"""No longer used; kept for compatibility."""
 
 _MOVED: Final = {
     "calls.protocol": "WORKER_MESSAGES",
@@ -138,7 +139,7 @@ _MOVED: Final = {
     "verification.table_checker": "VERIFY_SHARE VERIFY_TROUBLES",
     "verification.verifier": "VERIFY_ARM_SECONDS VERIFY_RANGES",
 }
-"""Each module below `raftcluster` that has released limits, with their names. The others are in `internal.limits`."""
+"""The names of the released limits, by defining module below `raftcluster`. All others are in `internal.limits`."""
 _HOMES: Final = {name: module for module, names in _MOVED.items() for name in names.split()}
 
 

@@ -1,7 +1,7 @@
-"""Functions that tell whether the result of a command is already there, for `--if-needed`.
+"""Checks for `--if-needed`, which determine whether the result of a command is already in place.
 
-Reads are linearizable, so a node that trails never takes an outdated value for the wanted one. The functions
-raise the errors of `Client`.
+Reads are linearizable, so a lagging node never mistakes an outdated value for the desired one. The functions raise the
+errors of `Client`.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from raftcluster.mail.greylist.settings.texts import to_stored
 
 
 def has_value(client: Client, key: str, value: Value, node: str | None, *, is_local: bool) -> bool:
-    """Return True if a key of the configuration already has this value.
+    """Return True if a configuration key already has this value.
 
     Args:
         client: The client of the node to ask.
         key: The key.
-        value: The wanted value.
-        node: The name of the node whose override is meant; None for the value of the whole cluster.
-        is_local: Look among the node's local keys, and not in the cluster.
+        value: The desired value.
+        node: The name of the node whose override to check, or None for the cluster-wide value.
+        is_local: Check the node's local keys instead of the cluster's.
     """
     found: Mapping[str, Any] | None
     if is_local:
@@ -36,7 +36,7 @@ def has_value(client: Client, key: str, value: Value, node: str | None, *, is_lo
         found = client.config.entry(key if node is None else override(node, key), consistency="linearizable")
     try:
         return found is not None and canonical(found["value"]) == canonical(value)
-    except (ValueError, OverflowError, RecursionError):  # No key can have it; the change reports why.
+    except (ValueError, OverflowError, RecursionError):  # No key can hold this value; the change will report why.
         return False
 
 
@@ -55,7 +55,7 @@ def has_settings(client: Client, wanted: Mapping[str, Value]) -> bool:
 def missing_patterns(
     client: Client, effect: str, kind: str, patterns: Sequence[str], comment: str, lifetime: float | None
 ) -> list[str]:
-    """Return those of the patterns that have no list entry with this comment and lifetime.
+    """Return the `patterns` that have no list entry with this comment and lifetime.
 
     The arguments after `client` are those of `greylist.lists.add`. Imported entries do not count, because they are
     removed with their file.
@@ -71,14 +71,14 @@ def missing_patterns(
 
 
 def listed_patterns(client: Client, effect: str, kind: str, patterns: Sequence[str]) -> list[str]:
-    """Return those of the patterns that have a list entry of this effect and kind."""
+    """Return the `patterns` that have a list entry with this effect and kind."""
     return list(dict(_entries(client, effect, kind, patterns)))
 
 
 def _entries(
     client: Client, effect: str, kind: str, patterns: Sequence[str]
 ) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield the entries in force that have one of the patterns, each with that pattern as it was given."""
+    """Yield (pattern as given, entry) for each unexpired list entry that has one of the `patterns`."""
     given = {to_ascii(to_pattern(kind, each)): each for each in patterns}
     page = client.greylist.lists.show(consistency="linearizable")
     while True:

@@ -1,10 +1,11 @@
-"""`Node`: one node of a cluster inside the process that embeds it.
+"""`Node`: one node of a cluster, embedded in the application's process.
 
     with Node.open("/var/lib/raftcluster", product="mail-gateway/4.2") as node:
         verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
 
-A node is a good guest. Importing it changes nothing, no thread runs before `open`, no signal handler is set, no logger
-but "raftcluster.*" is written to, and `close` leaves nothing behind. In a fork, every call raises `Rejected`.
+A node does not interfere with its host process. Importing it has no side effects, no thread runs before `open`, no
+signal handler is installed, only "raftcluster.*" loggers are used, and `close` leaves nothing behind. In a forked
+child, every call raises `Rejected`.
 """
 
 from __future__ import annotations
@@ -44,27 +45,30 @@ class NodeSettings(TypedDict, total=False):
     """The keyword arguments that `Node.open` and `Service` pass on to the node, for editors and type checkers."""
 
     machines: Sequence[StateMachine | Migration]
-    """The embedder's state machines: all that the directory was run with before."""
+    """The application's state machines, including all that have previously run in this data directory."""
     extensions: GivenExtensions
-    """The program's own extensions: see docs/python/extensions.md. Each is an instance, or a class that makes one."""
+    """The application's own extensions, each an instance or a class to instantiate; see docs/python/extensions.md."""
     features: Sequence[str] | None
-    """The features that this version of the embedding product supports."""
+    """The features that this version of the application supports."""
     arbiter: bool | None
-    """True for a node that only votes: it passes leadership on, and `Service` runs no policy server. It is stored."""
+    """True for a node that only votes: it hands off leadership, and `Service` runs no policy server.
+
+    The value is stored in the data directory.
+    """
     timing: Timing | None
     bounds: Bounds | None
     allow_other_engine: bool
-    """Start with a version of pysyncobj that raftcluster is not tested with; the alarm `engine` then stands."""
+    """Allow a version of pysyncobj that raftcluster is not tested with. The `engine` alarm then stays active."""
     outlet: SystemLog | None
     nft: Nft | None
     alarm_command: str | None
-    """A shell command that one member runs when an alarm begins or ends; see docs/cluster/monitoring.md."""
+    """A shell command that one member runs when an alarm is raised or cleared; see docs/cluster/monitoring.md."""
     files: str | os.PathLike[str] | None
     """The folder to which the shared files are written; see docs/mail/shared-tables.md. An arbiter writes none."""
     roster: Roster | None
-    """The hosts that the node admits when they prove the secret; see docs/cluster/roster.md.
+    """The hosts that the node admits if they prove that they know the secret; see docs/cluster/roster.md.
 
-    A `Service` with an empty directory forms the cluster with them.
+    A `Service` with an empty directory forms the cluster with these hosts.
     """
     nameservers: str | Sequence[str] | None
     """The name servers for SPF and DNSBLs: `ADDRESS[:PORT]` of each server, `system` or `none`.
@@ -72,15 +76,15 @@ class NodeSettings(TypedDict, total=False):
     The default is $RAFTCLUSTER_NAMESERVERS, or else `system`.
     """
     quarantine: str | tuple[str, int] | None
-    """The loopback address at which the node takes mail for its own quarantine by LMTP; see docs/mail/quarantine.md."""
+    """The loopback address at which the node accepts mail for its quarantine by LMTP; see docs/mail/quarantine.md."""
     release: str | tuple[str, int]
-    """The SMTP server that gets released mail."""
+    """The SMTP server that receives released mail."""
     quarantine_size: int
-    """The limit of held messages on this host, in bytes."""
+    """The maximum total size of the held messages on this host, in bytes."""
 
 
 class Node(CoreNode):
-    """One running node. Make it with `open`. Every method may be called from any thread.
+    """A running node. Create one with `open`. Every method may be called from any thread.
 
     A call that changes something fails with `Unavailable` if it was not applied, with `OutcomeUnknown` if it may have
     been, and with `Rejected` if it never will be. In a cluster without mail, the node lacks `greylist`, `files`,
@@ -115,7 +119,7 @@ class Node(CoreNode):
         quarantine_size: int = defaults.QUARANTINE_BYTES,
         files: str | os.PathLike[str] | None = None,
     ) -> None:
-        """Start the node without waiting for a leader. `open` has the arguments and the errors."""
+        """Start the node without waiting for a leader. See `open` for the arguments and the errors."""
 
         def load_mail() -> list[Extension]:
             from raftcluster.mail.extensions import MailExtensions
@@ -144,13 +148,13 @@ class Node(CoreNode):
         )
 
     def _open_directory(self, path: str | os.PathLike[str]) -> None:
-        """Open the directory, and refuse settings for mail in a cluster without it before anything is stored."""
+        """Open the directory. In a cluster without mail, refuse any mail settings before anything is stored."""
         super()._open_directory(path)
         if self._needed_features and not self.has_mail:
             raise without_mail(self.facts["cluster"], self._needed_features[0])
 
     def _open_extensions(self) -> None:
-        """Open the extensions, and offer the APIs of those for mail as attributes."""
+        """Open the extensions, and expose the APIs of the mail extensions as attributes."""
         super()._open_extensions()
         if self._mail is not None:
             self.greylist = self._mail.greylist.greylist
@@ -169,40 +173,42 @@ class Node(CoreNode):
         ready_seconds: float = READY_SECONDS,
         **settings: Unpack[NodeSettings],
     ) -> Node:
-        """Open the node in a data directory, and return when it can answer.
+        """Open the node in a data directory, and return once it is ready to answer.
 
-        A node that has just joined also waits until it votes. If that takes long, it logs a warning and returns as a
-        learner.
+        For a node that has just joined, the call also waits until the node is a voter. If that takes too long, it logs
+        a warning and returns the node as a learner.
 
         Args:
-            path: The data directory, made by `init`, `join` or `restore`.
-            product: The embedding program, as "name/version". Nodes of different names do not form one cluster.
-            ready_seconds: How long to wait for a leader. With 0 it returns at once, also without a quorum.
-            settings: The keys of `NodeSettings`, such as `machines` for the program's own state machines.
+            path: The data directory, created by `init`, `join` or `restore`.
+            product: The embedding application, as "name/version". Nodes with different product names cannot form a
+                cluster together.
+            ready_seconds: How long to wait for a leader. With 0, the call returns immediately, even without a quorum.
+            settings: The keys of `NodeSettings`, such as `machines` for the application's own state machines.
 
         Raises:
-            Refusal: The environment does not allow the start. Its kind says why.
-            Unavailable: There is no leader within `ready_seconds`. Nothing is left running.
+            Refusal: The environment prevents the node from starting. The subclass indicates why.
+            Unavailable: There was no leader within `ready_seconds`. Nothing is left running.
         """
         node = cls(path, product=product, **settings)
         node._wait_until_open(ready_seconds)
         return node
 
     def logs(self, since: float | None = None, *, follow: bool = False) -> MergedLog:
-        """Return the mail logs of all members, merged by time. Iterate over the result; its `close` ends that.
+        """Return the mail logs of all members, merged by time. Iterate over the result, and `close` it to stop.
 
-        A member that does not answer is named in a batch of the result.
+        A member that does not answer is reported in a batch of the result.
 
         Args:
             since: The time of the first entry, in seconds since the epoch.
-            follow: Go on with new entries as they are written. Without `since`, only these are read.
+            follow: Continue with new entries as they are written. Without `since`, only new entries are read.
         """
         return self._mail_extensions("mail log").maillog.cluster_logs.read(since, follow=follow)
 
     def report_article(self, since: float) -> str:
-        """Return the report on all mail logs from the time `since` on, as an HTML `article`.
+        """Return a report on all mail logs from time `since` onward, as an HTML `article`.
 
-        A child process makes it, so that checks do not wait. Raises `Unavailable` if that fails.
+        The report is generated in a child process, so that it does not delay checks. Raises `Unavailable` if that
+        fails.
         """
         return self._mail_extensions("mail report").report.article(since)
 
@@ -217,7 +223,7 @@ class Node(CoreNode):
             raise without_mail(self.facts["cluster"], wanted)
         return self._mail
 
-    if not TYPE_CHECKING:  # Type checkers would accept any attribute.
+    if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any attribute.
 
         def __getattr__(self, name: str) -> Any:
             if name in _MAIL_ATTRIBUTES and self._mail is None:
@@ -228,7 +234,7 @@ class Node(CoreNode):
 def mail_features_needed(settings: NodeSettings) -> list[str]:
     """Return the mail features that a node must have to run with these settings.
 
-    The systemd unit names its folder for shared tables on every host, so that folder asks for nothing.
+    The systemd unit passes its folder for shared tables on every host, so that folder does not imply a need for mail.
     """
     files = settings.get("files")
     needed = []

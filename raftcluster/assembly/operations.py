@@ -1,4 +1,4 @@
-"""The functions that work on a data directory without a running node, each with the mail extensions at hand."""
+"""The functions that work on a data directory without a running node, bound to the mail extensions."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def load_mail() -> list[Extension]:
 
 
 def _with_mail(operation: Callable[Concatenate[LoadMail, P], T]) -> Callable[P, T]:
-    """Return `operation` without its first parameter, for which it is given `load_mail`."""
+    """Return `operation` with its first parameter bound to `load_mail`."""
 
     @wraps(operation)
     def with_mail(*arguments: P.args, **named: P.kwargs) -> T:
@@ -36,7 +36,7 @@ def _with_mail(operation: Callable[Concatenate[LoadMail, P], T]) -> Callable[P, 
     signature = inspect.signature(operation)
     _, *parameters = signature.parameters.values()
     vars(with_mail)["__signature__"] = signature.replace(parameters=parameters)
-    with_mail.__module__ = __name__  # A program that hands it to another process finds it here.
+    with_mail.__module__ = __name__  # So that it can be found here when it is passed to another process.
     return with_mail
 
 

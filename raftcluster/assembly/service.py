@@ -1,4 +1,4 @@
-"""`Service`: a node with its policy server and its sockets. This is the process of `raftcluster serve`."""
+"""`Service`: a node with its policy server and its sockets. It is what `raftcluster serve` runs."""
 
 from __future__ import annotations
 
@@ -24,14 +24,16 @@ log = logging.getLogger("raftcluster.forming")
 
 
 class Service(CoreService[Node]):
-    """A node with its policy server, control socket and worker socket. They run during a `with` block.
+    """A node with its policy server, control socket and worker socket, which run for the duration of a `with` block.
 
-    The entry waits up to 10 s for a quorum before the policy server listens; without one, it answers as the setting
-    `on_unavailable` says. `status` works from the beginning. The entry raises what `Node.open` raises, `AddressInUse`
-    and `MissingPrivilege`. A cluster without mail has no policy server.
+    Entering the block waits up to 10 s for a quorum before the policy server starts listening. Without a quorum, the
+    policy server answers according to the setting `on_unavailable`. `status` works from the start. Entering raises the
+    errors of `Node.open`, as well as `AddressInUse` and `MissingPrivilege`. A cluster without mail has no policy
+    server.
 
-    On a node that has just joined, or has given up its vote, the entry also waits until the node votes. If the node has
-    no vote 10 s after its start, the entry logs a warning and returns. The servers already answer during this wait.
+    If the node has just joined, or has given up its vote, entering also waits until the node is a voter. If it still
+    has no vote 10 s after it started, the service logs a warning and continues. The servers already answer during this
+    wait.
     """
 
     def __init__(
@@ -53,25 +55,26 @@ class Service(CoreService[Node]):
         ready_seconds: float = 0,
         **settings: Unpack[NodeSettings],
     ) -> None:
-        """The constructor starts nothing. The service starts when its `with` block is entered.
+        """Create the service, without starting it. It starts when its `with` block is entered.
 
         Args:
             path: The data directory.
             policy: The address of the policy server, `inet:HOST:PORT` or `unix:/PATH`; None for no server.
-            deadline: The seconds within which the policy server answers.
+            deadline: The time within which the policy server answers, in seconds.
             workers: The path of the worker socket; None for no socket.
-            workers_group: The name or id of a group that may open the worker socket, too.
+            workers_group: The name or id of a group that may also open the worker socket.
             read_group: A group that may read the status.
             change_group: A group that may also change the configuration and the greylist.
             web: The address of the status page and the metrics; None for no web server.
-            marks: With a `roster`, the folder for the mark that this host was a member, which keeps it from founding
-                a second cluster. It should not be on the volume of `path`. With None, the mark lies beside `path`.
+            marks: With a `roster`, the folder for the marker file that records that this host was a member, and keeps
+                it from founding a second cluster. It should not be on the same volume as `path`. With None, the file is
+                placed next to `path`.
             product: As for `Node.open`.
-            notify: Report to systemd when the service has started.
-            dedicated: The process runs nothing else, so set malloc, the garbage collector and the limit of open files.
-            give_up_vote: Call `Node.give_up_vote` before the stop, so that the other of two voters goes on alone.
-            ready_seconds: How long to wait for a leader before the entry raises `Unavailable`. With 0 the service
-                also starts without a quorum.
+            notify: Notify systemd when the service has started.
+            dedicated: The process runs nothing else, so tune malloc, the garbage collector and the open-file limit.
+            give_up_vote: Call `Node.give_up_vote` before stopping, so that the other of two voters can continue alone.
+            ready_seconds: How long to wait for a leader before entering the block raises `Unavailable`. With 0, the
+                service starts even without a quorum.
             settings: As for `Node.open`.
 
         Raises:
@@ -144,7 +147,10 @@ class Service(CoreService[Node]):
 
 
 def _warn_of_other_kind(node: Node) -> None:
-    """Say that the roster is wrong about mail. That does no harm until all hosts are empty and found a new cluster."""
+    """Warn that the roster and the cluster disagree about mail.
+
+    The mismatch is harmless unless all hosts lose their data and found a new cluster.
+    """
     if node.has_mail:
         difference = "with mail, but this host's settings have --no-mail"
     else:

@@ -7,9 +7,9 @@
     with worker.lease("nightly-scan", seconds=30): ...
     id = worker.quarantine.capture(envelope, digest=..., size=..., reference=...)
 
-When the node restarts, the worker reconnects and repeats its pending calls with the same request ids, so each takes
-effect once. Only `quarantine.release` cannot be repeated; it raises `OutcomeUnknown`. The node's records arrive as
-dicts, except verdicts and leases.
+When the node restarts, the worker reconnects and retries its pending calls with the same request ids, so each takes
+effect only once. Only `quarantine.release` cannot be retried; it raises `OutcomeUnknown`. The node's records arrive as
+dicts, except for verdicts and leases.
 """
 
 from __future__ import annotations
@@ -26,14 +26,15 @@ from raftcluster.server.worker import CoreWorker
 
 
 class Worker(CoreWorker):
-    """A node's API in another process of its host.
+    """A node's API in another process on the same host.
 
-    It has `config`, `lease`, `notifications`, `greylist`, `quarantine` and `maillog`, and handles of replicated objects
-    take it in place of a node. Every method may be called from any thread and waits, except those for asyncio, whose
-    names begin with `a`.
+    A worker provides `config`, `lease`, `notifications`, `greylist`, `quarantine` and `maillog`, and handles of
+    replicated objects accept it in place of a node. Every method may be called from any thread. All methods block,
+    except the asyncio ones, whose names start with `a`.
 
-    It connects with the first call, and again in a fork. Leases, streams and the functions of `config.apply` stay
-    with the parent. It cannot be pickled, so a process that is no fork makes its own.
+    A worker connects on its first call, and reconnects in a forked child. Leases, streams and the functions passed to
+    `config.apply` stay with the parent. A worker cannot be pickled, so a process that is not forked must create its
+    own.
 
     If the cluster was created without mail, the calls of `greylist`, `quarantine` and `maillog` raise a `Refusal` with
     the code `without-mail`.
@@ -49,18 +50,18 @@ class Worker(CoreWorker):
         patience: float | None = None,
         on_unavailable: Literal["pass", "defer"] = "pass",
     ) -> None:
-        """The constructor does not connect. The worker connects at its first call.
+        """Create a worker, without connecting. It connects on its first call.
 
         Args:
             path: The node's worker socket.
-            timeout: The seconds for a call such as `config.set`, if you give that call no `deadline`. It has no effect
-                on the handle of a replicated object, so give the handle a deadline: `Visits(worker, deadline=0.3)`.
-                Leases, `propose`, `submit`, `query`, `config.register` and the greylist's checks also keep their own
-                default deadlines.
-            patience: The seconds for which a call waits for a node that is down, before it raises `NotRunning`. This
-                also holds for the calls of a handle. By default a call waits until its deadline.
-            on_unavailable: What a check answers without the node, as long as this program has never reached it. From
-                then on, the greylist's setting of that name holds.
+            timeout: The timeout in seconds for a call such as `config.set`, if you do not pass that call a `deadline`.
+                It has no effect on the handle of a replicated object, so give the handle its own deadline:
+                `Visits(worker, deadline=0.3)`. Leases, `propose`, `submit`, `query`, `config.register` and greylist
+                checks also keep their own default deadlines.
+            patience: How many seconds a call waits for a node that is down before it raises `NotRunning`. This also
+                applies to the calls of a handle. By default, a call waits until its deadline.
+            on_unavailable: The answer to a check while the node is unavailable, as long as this application has never
+                reached the node. After that, the greylist setting of the same name applies.
 
         Raises:
             Rejected: `on_unavailable` is neither `pass` nor `defer`.
