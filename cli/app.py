@@ -86,7 +86,8 @@ def _load_app_of_service(keys: tuple[str, ...]) -> dict[str, Any]:
     try:
         return load_app(app, *keys)
     except (Rejected, OSError, ValueError) as error:
-        # The service may have other permissions and PYTHONPATH. A command that needs the classes will report it.
+        # The service may run with different permissions or a different PYTHONPATH. A command that needs the classes
+        # will report that they are missing.
         progress(f"warning: going on without the service's program {app!r}: {error}")
         return {}
 

@@ -70,8 +70,8 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     contains all replicated data, such as the configuration, the greylist and the members, but no private keys. It is
     not encrypted, and is readable only by its owner.
 
-    Without --with-mail, only the envelopes of held mail are included. If no host can supply one of the messages, the
-    backup is written without it, and the exit code is 19.
+    For held mail, the backup contains only the envelopes unless you give --with-mail. If no host can supply one of the
+    messages, the backup is written without it, and the exit code is 19.
     """
     if str(file) != "-":
         found = control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())

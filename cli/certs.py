@@ -1,4 +1,4 @@
-"""`raftcluster certs`: certificate generations, and offline joins by exchanging files."""
+"""`raftcluster certs`: certificate generations, and joining by files when there is no network path."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def verify() -> None:
 @click.option("--no-mail", is_flag=True, help="Required if the cluster was created with `init --no-mail`.")
 @realm_option
 def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, realm: str | None) -> None:
-    """Offline join, step 1: write this host's request to FILE.
+    """Join by files, step 1: write this new host's request to FILE.
 
     Use these steps if the new host cannot reach a member yet. This step also creates the host's private key, which
     stays on the host. Copy FILE to a member, and run `certs export` there.
@@ -126,7 +126,7 @@ def request(file: Path, app: str | None, new: dict[str, Any], no_mail: bool, rea
 @observer_option
 @reason_option
 def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
-    """Offline join, step 2: admit the new host on a member.
+    """Join by files, step 2: on a member, admit the new host.
 
     Writes the new host's certificates to DIR. Copy DIR to that host, and run `certs import` there.
     """
@@ -142,5 +142,5 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 @certs.command("import")
 @folder_argument
 def import_(folder: Path) -> None:
-    """Offline join, step 3: import DIR on the new host. The output explains how to start the node."""
+    """Join by files, step 3: on the new host, import DIR. The output explains how to start the node."""
     show_joined(raftcluster.import_bundle(data_directory(), folder))

@@ -160,8 +160,8 @@ def init(
 def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) -> None:
     """Join a cluster through its member at ADDRESS (HOST:PORT). The output explains how to start the node.
 
-    Reads the token from `raftcluster invite` on standard input, or prompts for it at a terminal. With --if-needed, does
-    nothing and reads no token if the data directory already contains a node.
+    Reads the token that `raftcluster invite` printed from standard input, or prompts for it at a terminal. With
+    --if-needed, does nothing and reads no token if the data directory already contains a node.
     """
     if if_needed and _reports_existing(new["node"]):
         return
@@ -206,9 +206,9 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
 def status(watch: bool) -> None:
     """Show this node, the leader and the state of each member. Works without a quorum.
 
-    If something is wrong, the output starts with the cause and a numbered list of possible fixes. Use the first one
-    whose conditions apply. If the node does not answer, the output shows whether it is stopped, fails to start, or
-    hangs.
+    If something is wrong, the output starts with the cause and a numbered list of alternatives for fixing it. Use the
+    first one whose conditions all hold. If the node does not answer, the output shows whether it is stopped, fails to
+    start, or hangs.
     """
     # A stalled node reports the stall only after the call timeout, so allow extra time for that answer to arrive.
     client = control(limits.CALL_SECONDS + _ANSWER_MARGIN)

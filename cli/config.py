@@ -320,9 +320,9 @@ def verify(offline: bool) -> None:
 
 @config.command()
 def applied() -> None:
-    """Show the revision that each node's application has applied.
+    """Show the revision that each node's program has applied.
 
-    If an application failed to apply a newer revision of the configuration, the reason is shown.
+    If a program failed to apply a newer revision of the configuration, the reason is shown.
     """
     client = control()
     output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
@@ -334,7 +334,7 @@ def applied() -> None:
 
 @config.command()
 def schema() -> None:
-    """Show the settings that the application has registered."""
+    """Show the settings that your program has registered."""
 
     def show(found: list[SchemaDict]) -> None:
         rows = [
@@ -350,10 +350,10 @@ def schema() -> None:
 @config.command()
 @click.argument("prefix")
 def unregister(prefix: str) -> None:
-    """Let an older application release register its settings.
+    """Let an earlier release of your program register its settings.
 
-    The cluster keeps the newest type that an application has registered for PREFIX. Run this after downgrading all
-    hosts to an earlier release, and then restart the application on one host. No values are changed.
+    The cluster keeps the newest type that a program has registered for PREFIX. Run this after downgrading all hosts to
+    an earlier release, and then restart the program on one host. No values are changed.
     """
     version = control().config.unregister(prefix)
     output.result(

@@ -47,9 +47,9 @@ _show_files = output.records("name", "node", "compressed", "revision", "time", "
 def files() -> None:
     """Keep the same Postfix tables on every mail host.
 
-    Each node writes these shared tables to the directory given by `serve --files`. The file extension determines what
-    else the node does: .table files are indexed with postmap, .cidr, .pcre and .regexp files are checked with postmap,
-    and .txt files are only written.
+    Each node writes these shared tables to the folder given by `serve --files`. The file extension determines what else
+    the node does: .table files are indexed with postmap, .cidr, .pcre and .regexp files are checked with postmap, and
+    .txt files are only written.
     """
 
 
@@ -63,8 +63,8 @@ def put(name: str, file: BinaryIO, **how: Any) -> None:
 
     FILE may be - for standard input. Sharing the same contents again changes nothing.
 
-    Shows the result for each host. The exit code is 1 if a running host has a directory for shared tables but has not
-    written the file, or if no host has such a directory.
+    Shows the result for each host. The exit code is 1 if a running host has a folder for shared tables but has not
+    written the file, or if no host has such a folder.
     """
     _report(_results(name, _put(name, _read(name, file, force=how["force"]), how), how))
 
@@ -74,7 +74,7 @@ def put(name: str, file: BinaryIO, **how: Any) -> None:
 @force_option
 @change_options
 def edit(name: str, **how: Any) -> None:
-    """Edit the shared file NAME in your editor.
+    """Edit the shared table NAME in your editor.
 
     If someone else changes the file while you are editing it, your change is rejected, and your draft is kept.
     """
@@ -105,7 +105,7 @@ def edit(name: str, **how: Any) -> None:
 
 @files.command("list")
 def list_() -> None:
-    """List the shared files and their state on each host."""
+    """List the shared tables and the state of each host's folder."""
 
     def show(found: dict[str, Any]) -> None:
         _show_files(found["files"])
@@ -165,7 +165,7 @@ def remove(name: str, **how: Any) -> None:
 @click.argument("name", default="")
 @click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Number of changes.")
 def log(name: str, limit: int) -> None:
-    """Show who changed the shared files, when and why.
+    """Show who changed the shared tables, when and why.
 
     With NAME, only changes to that file are shown. A change without a size is a removal.
     """

@@ -39,7 +39,10 @@ from raftcluster.internal.duty_cycle import rest_after
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 
 _LOOK_AT = 1_000_000
-"""Maximum number of triplets scanned per `list` call. Keeps each call short, so that none times out or lingers."""
+"""Maximum number of triplets that `list` has the node scan per call.
+
+This keeps each call far below its timeout, and lets the scan stop soon after the command exits.
+"""
 _EXPORT_LINES = 1_000
 """Number of lines that `export` writes per chunk."""
 _LIST_SHARE = 1 / 3

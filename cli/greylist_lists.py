@@ -277,7 +277,7 @@ def show() -> None:
 @name_option
 @click.option("--all", "everything", is_flag=True, help="Show all entries that do not match, not only 20.")
 def test(client: str, sender: str, recipient: str, name: str | None, everything: bool) -> None:
-    """Show which entry applies to a message.
+    """Show which entry decides the outcome for a message.
 
     Lists the matching entries first, and then explains why each of the others does not match. For imported files, only
     matching entries are shown.

@@ -25,10 +25,10 @@ observer_option = click.option(
 @click.command(cls=Command)
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 def artefact(folder: Path) -> None:
-    """Build or verify the installation artifact in FOLDER.
+    """Build or verify the installation artefact in FOLDER.
 
-    An artifact is what `setup` and `push` install. It contains raftcluster and its dependencies as wheels, in the
-    locally installed versions. Artifacts with the same hash are identical.
+    An artefact is what `setup` and `push` install. It contains raftcluster and its dependencies as wheels, in the
+    locally installed versions. Artefacts with the same hash are identical.
     """
     found = raftcluster.artefact(folder)
     summary = {"version": found.version, "hash": found.hash, "size": found.size}
@@ -123,8 +123,8 @@ def push(
     Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. If a node is
     running on this host, the hosts also join its cluster.
 
-    Completed steps are skipped. A failed installation is rolled back, unless the host has already become a member. The
-    exit code is 17 if a step fails on a host.
+    Completed steps are skipped. A failed installation is undone, unless the host has already become a member. The exit
+    code is 17 if a step fails on a host.
     """
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")

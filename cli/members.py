@@ -173,7 +173,7 @@ def confirm_clock(today: str) -> None:
 @click.argument("product")
 @reason_option
 def rename_product(product: str, reason: str) -> None:
-    """Rename the application that embeds the nodes.
+    """Rename the program that embeds the nodes.
 
     PRODUCT is NAME or NAME/VERSION. Afterward, restart the nodes one at a time with the new name. In the meantime,
     nodes with the old and the new name stay connected.

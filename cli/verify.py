@@ -26,14 +26,15 @@ def verify(ctx: click.Context, within: float | None, offline: bool, app: str | N
     """Compare and check the data of all members.
 
     The members compare their tables at the same log position, while the cluster keeps working. Except with --offline,
-    each host also reads its held mail files. A corrupt file counts as damage, and so does a message of which no host
+    each host also reads its held mail files. A damaged file counts as damage, and so does a message of which no host
     has an intact copy.
 
-    The exit code is 0 if everything is equal and intact, and 14 if a difference or damage is found and reported. It is
-    5 if neither is found, but a member did not answer or there is no quorum. With --offline, it is 8 if a file is
-    missing or so damaged that the node refuses to start. A copy without private keys is still checked, with a warning.
+    The exit code is 0 if everything is equal and intact. It is 14 if there is a difference or damage, which the output
+    identifies. It is 5 if neither is found, but a member did not answer or there is no quorum. With --offline, it is 8
+    if a file is missing or so damaged that the node refuses to start. A copy without private keys is still checked,
+    with a warning.
 
-    --app is needed only with --offline, because a running node has already loaded its application.
+    --app is needed only with --offline, because a running node has already loaded your program.
     """
     found: Mapping[str, Any] = (
         raftcluster.scrub(data_directory(), **load_app(app, "machines", "extensions")).values()

@@ -1,7 +1,7 @@
 """Extraction of the definitions that one class needs from a script, without running the rest of the script.
 
-Only top-level imports, classes, functions and constants are selected, so the script does not need an `if __name__ ==
-"__main__"` guard. A class that needs anything else fails with a `NameError`, which `replay` reports as a limitation.
+Only top-level imports, classes, functions and constants are selected, so the script does not need a `__main__` guard. A
+class that needs anything else fails with a `NameError`, which `replay` reports as a limitation.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _CONSTRUCTORS: Final = frozenset(
     "date datetime dict float frozenset getLogger int len list max min namedtuple range set sorted str timedelta "
     "timezone tuple".split()
 )
-"""Side-effect-free functions that a constant's definition may call, besides the script's own record classes."""
+"""Functions that only construct a value. A constant's definition may call these and the script's record classes."""
 
 
 def definitions(script: ast.Module, class_name: str) -> ast.Module:

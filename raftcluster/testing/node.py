@@ -25,7 +25,7 @@ def sign_in_process(cluster_id: str, generation: int, requests: Mapping[str, byt
 
 
 class Position(NamedTuple):
-    """A snapshot of a node's Raft state and connectivity. Nodes are identified by id."""
+    """A node's Raft state and connectivity at one point in time. Nodes are identified by id."""
 
     leader: str | None
     voters: frozenset[str]

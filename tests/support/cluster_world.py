@@ -360,7 +360,7 @@ class World:
                 assert observers & view.standing.keys() <= view.pending.requests.keys()
 
     def check_chain(self) -> None:
-        """Assert that each link in the manifest chain follows its predecessor, endorsed by a majority of its voters."""
+        """Assert that each manifest follows its predecessor, and is endorsed by a majority of the latter's voters."""
         if len(self.log.commands) == self.checked:
             return
         self.checked = len(self.log.commands)
@@ -433,7 +433,10 @@ class World:
         ) and all(view.standing.get(each) == self.node(each).spare for each in view.observers())  # fmt: skip
 
     def run(self, crash: float, rounds: int = 20_000) -> None:
-        """Run up to `rounds` rounds, until the cluster has settled. `crash` is the crash probability per step."""
+        """Run up to `rounds` rounds, until the cluster has settled.
+
+        `crash` is the probability that a node crashes at each `yield` in `Node.step`.
+        """
         for _ in range(rounds):
             if self.settled():
                 return

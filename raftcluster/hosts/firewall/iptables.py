@@ -35,7 +35,10 @@ def families_with_extensions(listing: Iterable[Json]) -> set[str]:
 
 
 def fill_in(listing: Iterable[Json], family: str, saved: str) -> None:
-    """Rewrite in place each rule in `listing` that uses an extension, from `saved`, the output of `SAVE[family]`."""
+    """Replace, in place, the statements of each rule in `listing` that uses an iptables extension.
+
+    The new statements are parsed from `saved`, the output of the command `SAVE[family]`.
+    """
     listed: dict[tuple[str, str], list[Json]] = defaultdict(list)
     for each in listing:
         if (rule := each.get("rule")) and rule["family"] == family:

@@ -69,7 +69,7 @@ class Nft:
         return hashlib.sha256(json.dumps(rules, sort_keys=True).encode()).hexdigest()
 
     def prepare(self, port: int, say: Callable[[str], None]) -> dict[str, Any]:
-        """Return the "before" entry for node.json, which `remove_table` later compares with the ruleset.
+        """Return the "before" entry for node.json. When the node is removed, `remove_table` compares the rules with it.
 
         Changes nothing. Calls `say` with a remedy for each foreign rule that blocks or may block the port. A former
         node's table does not count as foreign, because the new node will remove it.

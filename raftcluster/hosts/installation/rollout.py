@@ -47,8 +47,8 @@ def plan(
 ) -> list[InstallStep]:
     """Return the steps still needed on a host. Has no side effects.
 
-    If `enter` is true, the host should become a node. If `upgrade` is true, a node running a different release is
-    restarted; otherwise such a node raises `Refusal`.
+    If `enter` is true, the host should become a node. If the host has a node of a different release, the steps restart
+    it if `upgrade` is true, and `Refusal` is raised otherwise.
     """
     runs = found.running == f"{place.prefix}/releases/{artefact.id}/venv/bin/python"
     if found.node and not upgrade and (found.current != artefact.id or (found.running and not runs)):

@@ -111,7 +111,10 @@ class TargetHost:
         self._run(scripts.INSTALL, artefact.id, [self.check(artefact)])
 
     def arrange(self, artefact: Artefact, options: str) -> None:
-        """Create the user, data directory and generated files. Set the `serve` `options` unless the host has some."""
+        """Create the user, the data directory and the generated files.
+
+        `options` become the host's `serve` options, unless it already has some.
+        """
         self._run(scripts.ARRANGE, artefact.id, [self.place.digest, *self.place.files().values(), options])
 
     def switch(self, release: str) -> None:

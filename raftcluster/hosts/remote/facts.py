@@ -89,7 +89,7 @@ class HostFacts:
     node: dict[str, Any] | None
     """The contents of node.json in the data directory."""
     directory: str
-    """The data directory's state: "yes" (at least partly set up), "unknown" (unreadable) or "" (absent)."""
+    """The data directory's state: "yes" (it has a VERSION file), "unknown" (this account may not read it) or ""."""
     version: str
     """The installed version of raftcluster."""
     realm: str | None

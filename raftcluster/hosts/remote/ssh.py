@@ -1,8 +1,8 @@
 """Access to other hosts through the system's `ssh`, using the user's agent, keys, Kerberos tickets and configuration.
 
 ssh runs without prompts (`BatchMode`), and refuses hosts with unknown keys (`StrictHostKeyChecking`, see `hostkeys`).
-It does not apply these options to a jump host, so we direct any prompts to a program that declines them. Failures are
-classified by matching ssh's English error messages (`LC_ALL=C`, OpenSSH 9).
+It does not apply these options to a jump host, so we direct the jump host's prompts to a program that declines them.
+Failures are classified by matching ssh's English error messages (`LC_ALL=C`, OpenSSH 9).
 """
 
 from __future__ import annotations
@@ -180,7 +180,10 @@ class Ssh:
         return RunningCommand(self.command_line(), self._environment(), stdin=envelope.line, mark=envelope.mark)
 
     def route(self) -> SshRoute:
-        """Return the route to the host according to `ssh -G`. If that fails, use defaults; the login reports why."""
+        """Return the route to the host according to `ssh -G`.
+
+        If `ssh -G` fails, the default route is returned. A later login then fails too, and reports the reason.
+        """
         settings = dict(self._settings())
         # ssh separates the files with spaces, and does not quote spaces within a path.
         first_file, *_ = re.split(r" (?=[/~])", settings.get("userknownhostsfile", str(KNOWN_HOSTS)))
