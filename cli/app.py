@@ -61,7 +61,7 @@ def load_app(app: str | None, *keys: str) -> dict[str, Any]:
         remedy = "write it with a colon and without a call, as in shop.cluster:app or ./limits.py:Limits"
         raise Rejected(f"--app {app!r} is not MODULE:NAME", subject="app", remedy=remedy)
     named = _attribute(import_app_module(place), name)
-    arguments = _checked(app, named) if isinstance(named, Mapping) else _sorted_out(app, named)
+    arguments = _checked(app, named) if isinstance(named, Mapping) else _split_by_kind(app, named)
     return {key: value for key, value in arguments.items() if key in (keys or KEYS)}
 
 
@@ -121,7 +121,7 @@ def _checked(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]:
     return dict(arguments)
 
 
-def _sorted_out(app: str, named: object) -> dict[str, Any]:
+def _split_by_kind(app: str, named: object) -> dict[str, Any]:
     """Split a class or instance, or a list of them, into the `machines` and `extensions` arguments."""
     machines = []
     extensions = []

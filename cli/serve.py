@@ -91,7 +91,7 @@ def _noting_failure(ctx: click.Context) -> Iterator[None]:
 
         reason = error
         if isinstance(error, click.UsageError):
-            if _is_typing_error(error):
+            if _is_mistyped_command(error):
                 raise
             reason = Rejected(error.format_message(), remedy="correct that option, or its variable")
         if ctx.obj is not None:  # The top-level group sets this to the data directory.
@@ -99,7 +99,7 @@ def _noting_failure(ctx: click.Context) -> Iterator[None]:
         raise
 
 
-def _is_typing_error(error: click.UsageError) -> bool:
+def _is_mistyped_command(error: click.UsageError) -> bool:
     """Return whether the error is just a mistyped command line, which says nothing about the next start."""
     is_service = "NOTIFY_SOCKET" in os.environ or "RAFTCLUSTER_OPTIONS" in os.environ
     option = error.param if isinstance(error, click.BadParameter) else None

@@ -14,7 +14,7 @@ from raftcluster.internal.variables import without_comment
 PREFIX: Final = "RAFTCLUSTER_"
 _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")
 """Variables that raftcluster or its systemd unit reads, but that are not options of `serve`."""
-_LIKENESS: Final = 0.8
+_MIN_SIMILARITY: Final = 0.8
 """Minimum `difflib` similarity for one name to count as a misspelling of another."""
 _BEGINNING: Final = re.compile(r"(RAFT_CLUSTER|[^_]+)_+(.+)")
 _SERVICE_LINK: Final = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_.+)?)")
@@ -98,4 +98,4 @@ def _meant(name: str, known: list[str]) -> str | None:
 
 
 def _closest(name: str, known: list[str]) -> str | None:
-    return next(iter(difflib.get_close_matches(name, known, 1, _LIKENESS)), None)
+    return next(iter(difflib.get_close_matches(name, known, 1, _MIN_SIMILARITY)), None)

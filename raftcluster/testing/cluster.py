@@ -493,10 +493,10 @@ class Cluster:
 
     def _wait_for_majority(self) -> int | None:
         """Wait until a majority has a ready leader and return its number. Return None if there is no majority."""
-        (leader,) = self._wait(self._look_at_majority, "a majority of the nodes to have a leader")
+        (leader,) = self._wait(self._poll_majority, "a majority of the nodes to have a leader")
         return leader
 
-    def _look_at_majority(self) -> tuple[int | None] | None:
+    def _poll_majority(self) -> tuple[int | None] | None:
         """Poll once for `_wait_for_majority`. Return its result in a 1-tuple, or None to keep waiting."""
         healthy = self._healthy()
         try:

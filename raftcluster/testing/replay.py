@@ -96,7 +96,7 @@ class ClusterReplay:
     def run(self) -> ReplayOutcome:
         """Replay the calls since the last clean replay. Starts no process unless one of them ran application code."""
         calls, is_whole = self.recording.calls()
-        own = [call for call in calls[self._agreed :] if not _is_librarys(call)]
+        own = [call for call in calls[self._agreed :] if not _is_internal(call)]
         obstacles = {call.recipe.class_name: call.recipe.obstacle for call in own if call.recipe.obstacle}
         outcome = ReplayOutcome([], [])
         if not is_whole:
@@ -204,7 +204,7 @@ def _object_command(call: MachineCall) -> tuple[str, Value] | None:
     return None
 
 
-def _is_librarys(call: MachineCall) -> bool:
+def _is_internal(call: MachineCall) -> bool:
     """Return whether `call` is an internal command that the library sends to each object, such as an announcement."""
     command = _object_command(call)
     return command is not None and command[0].startswith(".")
