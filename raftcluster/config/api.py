@@ -563,7 +563,7 @@ class Config:
         return self._host.query(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
     async def arevision(self, *, consistency: Consistency = "local") -> int:
-        """Async version of `revision`."""
+        """The asyncio version of `revision`."""
         return await self._host.aquery(NAME, lambda tables, _: read_revision(tables), consistency=consistency)
 
     def watch(self, prefix: str = "", since: int | None = None) -> Iteration[ConfigVersion]:
@@ -585,7 +585,7 @@ class Config:
         return self._followers.add(Iteration(self._cursor(prefix, since)))
 
     def awatch(self, prefix: str = "", since: int | None = None) -> AsyncIteration[ConfigVersion]:
-        """Async version of `watch`, for `async for`. Call it in a running event loop.
+        """The asyncio version of `watch`, for `async for`. Call it in a running event loop.
 
         The watch starts when `async with` is entered, or else on the first iteration.
         """

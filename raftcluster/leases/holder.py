@@ -229,7 +229,7 @@ class Lease:
             raise loss
 
     async def aacquire(self, *, wait: float | None = None) -> bool:
-        """Async version of `acquire`. Waiting tasks of one event loop are served in order of arrival.
+        """The asyncio version of `acquire`. Waiting tasks of one event loop are served in order of arrival.
 
         If the call is canceled, any lease that it obtained is released. Without a quorum, that lease expires after its
         TTL instead.
@@ -242,7 +242,7 @@ class Lease:
             return await self._lines.await_(self.name, seconds, self._alook, self._aattempt)
 
     async def arelease(self) -> bool:
-        """Async version of `release`. The release is carried out even if the call is canceled."""
+        """The asyncio version of `release`. The release is carried out even if the call is canceled."""
         with self._releasing() as was_held:
             try:
                 if was_held:
@@ -372,7 +372,7 @@ class Lease:
         return int(token)
 
     async def _aattempt(self, is_repeated: bool) -> bool:
-        """Async version of `_attempt`. A lease that is granted after a cancellation is released."""
+        """The asyncio version of `_attempt`. A lease that is granted after a cancellation is released."""
 
         def give_back(grant: Value) -> Submit:
             token, _ = grant
@@ -540,7 +540,7 @@ class Lease:
             self._renewer = None
 
     async def _ajoin(self) -> None:
-        """Async version of `_join`. The thread may still be in `on_lost`."""
+        """The asyncio version of `_join`. The thread may still be in `on_lost`."""
         if self._renewer not in (None, threading.current_thread()):
             await complete(
                 lambda done: self._renewer_end.add_done_callback(lambda _: done(None, None)), deadline=math.inf

@@ -163,7 +163,7 @@ class Notifications:
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> AsyncIteration[Notification]:
-        """Async version of `subscribe`, for `async for`. Call it in a running event loop.
+        """The asyncio version of `subscribe`, for `async for`. Call it in a running event loop.
 
         The subscription determines its start position when `async with` is entered, or else on the first iteration.
         """
@@ -175,7 +175,7 @@ class Notifications:
         return self._host.query(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
     async def acursor(self, consumer: str, *, consistency: Consistency = "linearizable") -> int | None:
-        """Async version of `cursor`."""
+        """The asyncio version of `cursor`."""
         check_consumer(consumer)
         return await self._host.aquery(NAME, lambda tables, _: read_cursor(tables, consumer), consistency=consistency)
 
@@ -191,7 +191,7 @@ class Notifications:
 
     @draws_one_id
     async def aadvance(self, consumer: str, position: int) -> None:
-        """Async version of `advance`."""
+        """The asyncio version of `advance`."""
         check_consumer(consumer)
         check_position(position)
         await self._host.apropose(NAME, ["advance", consumer, position])

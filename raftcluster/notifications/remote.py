@@ -77,7 +77,7 @@ class RemoteNotifications(ApiPart):
     def asubscribe(
         self, consumer: str | None = None, *, since: int | None = None, batch: int = 1
     ) -> AsyncIteration[NotificationDict]:
-        """Async version of `subscribe`, for `async for`."""
+        """The asyncio version of `subscribe`, for `async for`."""
         return AsyncRemoteIteration(*self._cursors(consumer, since, batch))
 
     def follow(

@@ -81,7 +81,7 @@ class CallBatch(Generic[P, R]):
         return self._sender.call()
 
     async def acall(self) -> list[R | Rejected]:
-        """Async version of `call`. If the task is canceled, some calls may have been applied."""
+        """The asyncio version of `call`. If the task is canceled, some calls may have been applied."""
         return await self._sender.acall()
 
     def submit(self, callback: Callable[[list[R | Rejected] | None, RaftclusterError | None], object]) -> None:

@@ -49,7 +49,7 @@ class _Container(Replicated, Generic[K, V]):
             pass
 
     async def aclear(self) -> None:
-        """Async version of `clear`."""
+        """The asyncio version of `clear`."""
         while await self._clear_some.acall():
             pass
 
@@ -130,25 +130,25 @@ class Dict(_Container[K, V]):
     @overload
     async def aget(self, key: K, default: T) -> V | T: ...
     async def aget(self, key: K, default: Any = None) -> Any:
-        """Async version of `get`."""
+        """The asyncio version of `get`."""
         return await self.table.aget(key, default)
 
     def aitems(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[tuple[K, V]]:
-        """Async version of `items`, for `async for`."""
+        """The asyncio version of `items`, for `async for`."""
         return self.table.aitems(prefix, start=start, stop=stop, reverse=reverse)
 
     def akeys(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[K]:
-        """Async version of `keys`, for `async for`."""
+        """The asyncio version of `keys`, for `async for`."""
         return self.table.akeys(prefix, start=start, stop=stop, reverse=reverse)
 
     def avalues(
         self, prefix: Bound = None, *, start: Bound = None, stop: Bound = None, reverse: bool = False
     ) -> AsyncIterator[V]:
-        """Async version of `values`, for `async for`."""
+        """The asyncio version of `values`, for `async for`."""
         return self.table.avalues(prefix, start=start, stop=stop, reverse=reverse)
 
     @checked_by(_check_ttl)
@@ -302,7 +302,7 @@ class Counter(_Container[str, int]):
         return self.table.get(key, 0)
 
     async def aget(self, key: str = "") -> int:
-        """Async version of `get`."""
+        """The asyncio version of `get`."""
         return await self.table.aget(key, 0)
 
     @command

@@ -59,7 +59,7 @@ class Context(Protocol):
         """Return the number of rows in the table with this prefix."""
 
     async def aget(self, key: bytes) -> bytes | None:
-        """Async version of `get`."""
+        """The asyncio version of `get`."""
 
     async def aread(self, request: Value) -> Value:
         """Run one of the library's built-in reads from asyncio. They are listed in the `definition` module."""
@@ -80,7 +80,7 @@ class Context(Protocol):
         """Return an iterator over the table's changes after the number `since`, or future ones if it is None."""
 
     async def afollow(self, table: str, since: int | None) -> AsyncIteration[Value]:
-        """Async version of `follow`, for `async for`."""
+        """The asyncio version of `follow`, for `async for`."""
 
     def writable(self, subject: str) -> ObjectRows:
         """Return the rows for writing. Outside a command, raise `Rejected` with `subject` in the message."""

@@ -286,7 +286,7 @@ class Queue(Replicated, Generic[V]):
 
     @draws_one_id
     async def aget(self, wait: float | None = None, lifetime: float = 30.0) -> Delivery[V] | None:
-        """Async version of `get`.
+        """The asyncio version of `get`.
 
         If the call is canceled, any item that it took is given back, and the attempt does not count toward
         `max_attempts`.
@@ -420,7 +420,7 @@ class Queue(Replicated, Generic[V]):
 
     @added
     async def adead_letters(self) -> AsyncIterator[DeadLetter[V]]:
-        """Async version of `dead_letters`, for `async for`."""
+        """The asyncio version of `dead_letters`, for `async for`."""
         until = await self._context.aread([".time", []]) / 1000
         after = (0.0, 0)
         unreadable = []
@@ -476,7 +476,7 @@ class Queue(Replicated, Generic[V]):
 
     @added
     async def aclear(self) -> None:
-        """Async version of `clear`."""
+        """The asyncio version of `clear`."""
         last = await self.__clear_some.acall(None)
         while last is not None:
             last = await self.__clear_some.acall(last)
@@ -546,7 +546,7 @@ class Queue(Replicated, Generic[V]):
         return Outlook(int(self.is_ready()), POLL_SECONDS)
 
     async def __alook(self) -> Outlook:
-        """Async version of `__look`."""
+        """The asyncio version of `__look`."""
         if type(self).is_ready is Queue.is_ready:
             with _UnlessNodeLacksRead():
                 return Outlook(*await self.__outlook.acall())

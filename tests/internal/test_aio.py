@@ -126,4 +126,4 @@ def test_a_twin_is_named_and_says_whose_it_is() -> None:
         aact = twin(act)
 
     assert asyncio.run(Api().aact(1)) == 2
-    assert (Api.aact.__name__, Api.aact.__doc__) == ("aact", "Do the same as `act`, from asyncio.")
+    assert (Api.aact.__name__, Api.aact.__doc__) == ("aact", "The asyncio version of `act`.")

@@ -65,7 +65,7 @@ def twin(call: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Co
         return await in_thread_within((id(self), call, given.get("consistency") == "local"), deadline, run)
 
     awaited.__name__ = f"a{call.__name__}"
-    awaited.__doc__ = f"Do the same as `{call.__name__}`, from asyncio."
+    awaited.__doc__ = f"The asyncio version of `{call.__name__}`."
     return awaited
 
 

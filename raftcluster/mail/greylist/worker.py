@@ -110,7 +110,7 @@ class WorkerGreylist(RemoteGreylist):
         helo: str = "",
         deadline: float = limits.CALL_SECONDS,
     ) -> Verdict:
-        """Async version of `check`. Up to `limits.WORKER_PENDING` calls may be pending concurrently."""
+        """The asyncio version of `check`. Up to `limits.WORKER_PENDING` calls may be pending concurrently."""
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
         try:
@@ -173,7 +173,7 @@ class WorkerGreylist(RemoteGreylist):
         ]
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
-        """Async version of `check_many`."""
+        """The asyncio version of `check_many`."""
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 
