@@ -140,7 +140,10 @@ class Call:
 
     @property
     def draws_id(self) -> bool:
-        """True if the call consumes an id of a `once` block. An application's calls do, as they may make changes."""
+        """True if the call consumes an id of a `once` block.
+
+        Calls declared by an application's extension always do, because they may make changes.
+        """
         return self.api is None or self.name == "propose" or is_drawing(self.api)
 
     @property

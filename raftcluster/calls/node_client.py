@@ -314,7 +314,8 @@ class WorkerBacklog:
             self._calls[0] = _repetition(connection, outgoing, value)
             return
         self._calls.popleft()
-        if kind == ERROR and not isinstance(value, NodeTooOld):  # An older node does not need the counts.
+        # An older node cannot accept the counts, so they are dropped silently.
+        if kind == ERROR and not isinstance(value, NodeTooOld):
             _warnings.warning(f"the node has refused {outgoing.call.name}: {value}", kind="refused")
 
     def _queue_counts(self) -> None:

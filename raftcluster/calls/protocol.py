@@ -293,7 +293,7 @@ def plain(value: object) -> Value:
 
 
 def describe(error: RaftclusterError) -> Value:
-    """Serialize an error, naming its nearest base class in `raftcluster.errors`."""
+    """Serialize an error. Its class is sent as the nearest one that `raftcluster.errors` defines."""
     known = next(each.__name__ for each in type(error).__mro__ if ERRORS.get(each.__name__) is each)
     return {"class": known, **error.as_dict()}
 

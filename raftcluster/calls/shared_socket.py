@@ -159,7 +159,8 @@ class SharedSocket:
             self._connect(now)
         if self._socket is not None:
             self._socket.write(self._conversation)
-        if now >= self._expire_at or not self.is_connected():  # Without a node, `patience` expires sooner.
+        # Without a node, a call's `patience` may run out before its deadline.
+        if now >= self._expire_at or not self.is_connected():
             self._expire_at = now + max(EXPIRY_INTERVAL, self._conversation.expire(now))
         self._wake_loops()
         ready = self._sleep(now)

@@ -51,7 +51,7 @@ POLL_SECONDS: Final = 5.0
 LEADERLESS_SECONDS: Final = 2.0
 """Time without a leader after which an event is recorded. An election takes less."""
 START_ATTEMPTS: Final = 5
-"""Number of attempts of a new node to read the baseline for its events. A read can time out on a busy host."""
+"""How many times a new node tries to read the baseline for its events. A read can time out on a busy host."""
 REFUSED_HOSTS: Final = 256
 """Maximum number of refused hosts that are remembered in order to suppress duplicate events."""
 

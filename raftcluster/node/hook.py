@@ -1,4 +1,4 @@
-"""Calls an extension's reporting hook in such a way that its faults cannot harm the node."""
+"""Calls an extension's reporting hook, and shields the node from the hook's errors and delays."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from raftcluster.membership.tables import ClusterView
 log = logging.getLogger("raftcluster.node")
 
 HAND_OVER_SECONDS: Final = 1.0
-"""How long a closing leader waits for its successor. Extended if a transfer takes longer at its distance."""
+"""How long a closing leader waits for its successor. It waits longer if network latency slows the transfer."""
 
 
 class LeaderView:

@@ -121,7 +121,8 @@ class Overview:
 
 def _is_catching_up(row: OverviewRow) -> bool:
     status = row["status"]
-    if status is None or "state_age" not in status:  # A snapshot saturates its link, or it runs an older release.
+    # A snapshot transfer is saturating the member's link, or the member runs an older release.
+    if status is None or "state_age" not in status:
         return row["role"] == "learner"
     age = status["state_age"]
     can_advance = status["leader"] is not None and status["storage"] == "ok"

@@ -79,7 +79,7 @@ def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Seq
 
 
 def settle_features(directory: DataDirectory, facts: dict[str, Any], features: Sequence[str] | None) -> dict[str, str]:
-    """Drop the features that a restore assumed once the application declares its own. Until then, return an alarm."""
+    """Return an alarm while the node relies on features assumed by a restore. Drop them once `features` is given."""
     assumed = ", ".join(facts.get(ASSUMED, ()))
     if features is None and assumed:
         text = (

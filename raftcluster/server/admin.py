@@ -183,7 +183,7 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.prefer", right="change")
     @draws_one_id
     def prefer(self, names: Sequence[str], *, reason: str = "", author: str = "") -> builtins.list[str]:
-        """Set the members that are preferred as the leader, and return their sorted names. An empty list sets none."""
+        """Set the members that are preferred as the leader, and return their sorted names. Pass [] to clear them."""
 
     @CALLS.declared("members.preferred", right="read")
     def preferred(self) -> builtins.list[str]:

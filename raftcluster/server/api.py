@@ -309,8 +309,7 @@ class NodeApi(StreamClient):
         async def call(method: str, **arguments: Value) -> Value:
             return await self._await_result(self.outgoing(method, arguments, None))
 
-        # All calls of the query share one slot, so that its deadline does not run out while it queues behind other
-        # reads.
+        # All calls of the query share one slot, so that they do not spend its deadline queuing behind other reads.
         async with self._call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
             return await _query(call, machine, read, consistency, left)
 

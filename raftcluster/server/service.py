@@ -228,7 +228,8 @@ class CoreService(ABC, Generic[NodeT]):
 
         start(ControlServer(self.node, self._path / CONTROL, self._status))
         for right, group in self._groups.items():
-            group_socket(self._path, right).unlink(missing_ok=True)  # A crash may have left a stale socket behind.
+            # A crash may have left the socket of a group that is no longer configured.
+            group_socket(self._path, right).unlink(missing_ok=True)
             if group is not None:
                 start(GroupServer(self.node, self._path, right, group, self._status))
         if self._web_address is not None:

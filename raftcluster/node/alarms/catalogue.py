@@ -36,7 +36,7 @@ class AlarmKind:
     """When the alarm is cleared, worded to complete the sentence "It ends ..."."""
 
     level: Literal["warning", "critical"] = "warning"
-    """An alarm is critical if a node cannot decide with the cluster, or decides by other data."""
+    """`critical` if a node cannot make decisions with the cluster, or bases them on different data."""
     unready: Unready | None = None
     """If set, the alarm makes the affected node unready."""
     is_measured: bool = False

@@ -74,7 +74,7 @@ class DiskWatch(Background):
         return DISK_PROBE_SECONDS
 
     def _wait_while_frozen(self, descriptor: int) -> None:
-        """Attempt a change that cannot succeed. Linux waits for a frozen file system to thaw before it fails."""
+        """Block while the file system is frozen, by attempting a change that Linux refuses only after the thaw."""
         with suppress(NotADirectoryError):
             self._file.rmdir()
 

@@ -34,7 +34,7 @@ from raftcluster.transport.mesh import Mesh
 JOINING_SECONDS: Final = 600.0
 """Grace period for the first start of a newly joined node, after which it counts as down."""
 _OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
-"""Reasons for refusing a link which imply that a node of this cluster is running at the other end."""
+"""Link refusal reasons that show that a node of this cluster is running at the other end."""
 
 
 class NodeSampler:

@@ -34,7 +34,7 @@ from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 ALARM_STALL_SECONDS: Final = 3.0
 """A gap between two samples that is longer than this means that this node was stalled."""
 ALARM_STALL_COUNTS_SECONDS: Final = 0.5
-"""How much of a stall counts as waiting time for a write that spans it, since the node was running at its end."""
+"""Disk wait counted for a write that outlasts a stall, because the node was running when the stall ended."""
 LATE_CHECKS_SHARE: Final = 0.1
 """Share of late checks that raises an alarm. A leader change stays below it."""
 

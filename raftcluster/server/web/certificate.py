@@ -33,7 +33,10 @@ class WebCertificate:
     """A TLS context that tracks the certificate file, the key file and the cluster's roots. Not thread-safe."""
 
     def __init__(self, node: CoreNode, host: str) -> None:
-        """Load the files, first creating any that are needed for `host` and the node's names. Raises `Refusal`."""
+        """Load the certificate and its key. Raises `Refusal`.
+
+        If there is no certificate yet, create a self-signed one for `host` and the node's names, and a key if needed.
+        """
         self._node = node
         self._files = node.directory.path / CERTIFICATE, node.directory.path / KEY
         if not exists(self._files[0]):

@@ -96,7 +96,7 @@ def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -
 
 
 def withdraw_all(node: CoreNode, author: str) -> int:
-    """Withdraw all links, and return their number. If that fails without a quorum, this node still refuses them."""
+    """Withdraw all links, and return their number. If that fails for lack of a quorum, this node still refuses them."""
     until = max([int(time.time() * 1000), _revoked_until(node), *(link.issued for link in _valid(node))])
     node.directory.write(REVOKED, str(until).encode())
     _catch_up(node)
