@@ -139,7 +139,10 @@ _MOVED: Final = {
     "verification.table_checker": "VERIFY_SHARE VERIFY_TROUBLES",
     "verification.verifier": "VERIFY_ARM_SECONDS VERIFY_RANGES",
 }
-"""The names of the released limits, by defining module below `raftcluster`. All others are in `internal.limits`."""
+"""The names of the released limits, by the module below `raftcluster` that now defines them.
+
+Limits that are not listed here are in `internal.limits`, or are defined in this module.
+"""
 _HOMES: Final = {name: module for module, names in _MOVED.items() for name in names.split()}
 
 

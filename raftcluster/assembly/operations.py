@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 def load_mail() -> list[Extension]:
-    """Return new mail extensions, for their state machines and folders. They are never opened."""
+    """Return new instances of the mail extensions.
+
+    They are never opened, and serve only to provide their state machines and folders.
+    """
     from raftcluster.mail.extensions import MailExtensions
 
     return list(MailExtensions())

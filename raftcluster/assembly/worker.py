@@ -8,8 +8,8 @@
     id = worker.quarantine.capture(envelope, digest=..., size=..., reference=...)
 
 When the node restarts, the worker reconnects and retries its pending calls with the same request ids, so each takes
-effect only once. Only `quarantine.release` cannot be retried; it raises `OutcomeUnknown`. The node's records arrive as
-dicts, except for verdicts and leases.
+effect only once. The exceptions are `quarantine.release`, `quarantine.release_many` and `greylist.renew_exemptions`,
+which cannot be retried and raise `OutcomeUnknown`. The node's records arrive as dicts, except for verdicts and leases.
 """
 
 from __future__ import annotations

@@ -32,7 +32,10 @@ class Resumption(NamedTuple):
     field: str
     """The field that holds an item's position. The stream is resumed with that value as its `since` argument."""
     shared: bool = False
-    """Whether several items may share a position. If so, the stream replays it, and duplicates are skipped."""
+    """Whether several items may have the same position.
+
+    If so, a resumed stream starts again at the last position, and the client skips the duplicates.
+    """
     origin: str = ""
     """The call that returns the position at which the stream starts if `since` is not given."""
 
@@ -90,9 +93,9 @@ class Call:
     """The function that defines the call's parameters, from which a client takes the default deadline."""
     resumption: Resumption | None = None
     repeatable: bool = True
-    """Whether a client may retry the call after a lost connection, because its only effects, if any, are commands."""
+    """Whether a client may retry the call after a lost connection. Only a call's commands are deduplicated."""
     is_brief: bool = False
-    """True if the call takes no deadline, and the node completes it within the default one."""
+    """True if the call has no `deadline` argument, and the node completes it within the default deadline."""
     shortcut: Shortcut | None = None
     run_in_loop: Run | None = None
     """The asyncio version of `run`, with which the socket's event loop executes a read without a thread.
@@ -140,7 +143,7 @@ class Call:
 
     @property
     def draws_id(self) -> bool:
-        """True if the call consumes an id of a `once` block.
+        """True if the call uses up one of the request ids that an enclosing `once` block generates.
 
         Calls declared by an application's extension always do, because they may make changes.
         """
@@ -153,7 +156,7 @@ class Call:
 
     @property
     def seconds(self) -> float | None:
-        """The default deadline in seconds, or None if it depends on the arguments."""
+        """The call's default timeout in seconds, or None if it has no fixed one."""
         if not self.repeatable:
             return None
         if self.is_brief:

@@ -42,7 +42,7 @@ Api = Callable[Concatenate[Any, P], T]
 Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]]
 """A client method and its asyncio version."""
 _NOT_SET: Final = os.urandom(16)
-"""A sentinel that is sent in place of a caller's default. No stored value is equal to it."""
+"""A sentinel that is sent to the node in place of the caller's `default` argument. No stored value equals it."""
 _FORMS_KEPT: Final = 64
 """Maximum number of argument patterns that each method caches as valid."""
 
@@ -157,7 +157,10 @@ class CallTable:
         to_result: Callable[[Sequence[Value]], Value] = list,
         **fields: Unpack[CallFields],
     ) -> Methods[P, T]:
-        """Add a call like `call`, for a result that may exceed a frame. `to_result` assembles the result's items."""
+        """Add a call like `call` does, for a result that may be too large for one frame.
+
+        The result is sent as a stream of items, which `to_result` assembles in the client.
+        """
         call = self._add(name, api, run, {**fields, "is_stream": True})
         by_name = _binder(api)
 
@@ -223,7 +226,10 @@ def _is_not_set(result: Value) -> bool:
 
 
 def _like(api: Run, method: F, returns: Any) -> F:
-    """Give a client method the name, docstring and parameters of `api`, and its use of ids in `once` blocks."""
+    """Give a client method the name, docstring and parameters of `api`.
+
+    If `api` uses up a request id in a `once` block, the method is marked as doing the same.
+    """
     like = update_wrapper(draws_one_id(method) if is_drawing(api) else method, api)
     if returns is not None:
         (result,) = get_args(returns)

@@ -71,13 +71,13 @@ class OutgoingCall(NamedTuple):
 
 
 class FirstAttempts:
-    """Tracks the log index after which each of a worker's changes can have been applied. Thread-safe."""
+    """Tracks, for each of a worker's changes, the log index at which its first attempt started. Thread-safe."""
 
     __slots__ = ("index", "unresolved")
 
     def __init__(self) -> None:
         self.index = 0
-        """The index that the node last reported. Any call sent later can only be applied after it."""
+        """The log index that the node last reported. Calls sent from now on can only be applied after this index."""
         self.unresolved: OrderedDict[bytes, int] = OrderedDict()
         """The `first_index` of each call that ended with an unknown outcome, by request id."""
 
@@ -115,7 +115,10 @@ class PendingCall:
         attempts: FirstAttempts | None,
         on_answer: OnAnswer | None = None,
     ) -> None:
-        """Pack the request. `attempts` is None except in a worker. Raises `FrameError` for unsendable arguments."""
+        """Pack the request. Raises `FrameError` if the arguments cannot be sent.
+
+        `attempts` is the worker's `FirstAttempts`, or None for a client of the control socket.
+        """
         call, arguments, ident, seconds, _ = outgoing
         is_plain = call.shortcut is not None and type(arguments) is list  # Its client method has already checked them.
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
@@ -135,7 +138,7 @@ class PendingCall:
             self.is_repeated = earlier is not None
             self.first_index = attempts.index if earlier is None else earlier
         self.unanswered: set[int] | None = None
-        """An optional set, provided by the caller, from which the call's number is removed after the answer."""
+        """An optional set of call numbers, owned by the caller. This call's number is removed once it is answered."""
         self.answer: Answer | None = None
         self.items: list[Value] | None = None
         """An optional list, provided by the caller, that collects a stream's items for delivery as one VALUE."""
@@ -155,7 +158,10 @@ class PendingCall:
             self.unanswered.discard(self.number)
 
     def for_all_attempts(self, error: RaftclusterError) -> RaftclusterError:
-        """Convert the last attempt's error to one that holds for the whole call, and record an unknown outcome."""
+        """Return the error to report for the call as a whole, given the error of its last attempt.
+
+        If the outcome is unknown, a worker also remembers the call for later retries.
+        """
         if not self.outgoing.call.draws_id:
             return error
         if self.is_repeated and isinstance(error, Unavailable | Refusal | NodeTooOld):
@@ -209,7 +215,11 @@ class Conversation:
     # ---- Socket events
 
     def on_socket(self, minor: int | None) -> None:
-        """Record that there is a socket, and queue the calls once the node has greeted it with its release `minor`."""
+        """Record that a socket is available.
+
+        `minor` is the node's release, or None if the node has not greeted the socket yet. Once it has, the pending
+        calls are queued for sending.
+        """
         self._minor = minor
         self._least_patience = GREETING_SECONDS if minor is None and self._node.about is None else math.inf
         if minor is not None:

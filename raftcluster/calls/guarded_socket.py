@@ -27,7 +27,10 @@ class GuardedSocket:
     """A non-blocking Unix socket. It is closed on garbage collection, and in a forked child."""
 
     def __init__(self, socket: _socket.socket) -> None:
-        """Wrap `socket`, a raw `_socket.socket`. No library patches that class, so it is tied to no thread or loop."""
+        """Wrap `socket`, which is a raw `_socket.socket`.
+
+        Libraries such as gevent do not patch that class, so the socket is not tied to any thread or event loop.
+        """
         socket.setblocking(False)
         self._identity = _identity(socket)
         self._socket = socket
@@ -128,7 +131,10 @@ def _identity(socket: _socket.socket) -> bytes | int:
 
 
 def raise_if_from_handler(error: OSError) -> None:
-    """Re-raise `error` unless it came from a system call. SIGALRM handlers often raise `TimeoutError`."""
+    """Re-raise `error` if it came from a signal handler rather than from a system call.
+
+    For example, SIGALRM handlers often raise `TimeoutError`, which is an `OSError`.
+    """
     if error.errno is None or isinstance(error, TimeoutError):
         raise error
 

@@ -21,7 +21,11 @@ class Items:
         return self._to_value(next(self._iterator))
 
     def close(self) -> None:
-        """End the stream. A generator cannot be closed while it runs; it ends when it is no longer referenced."""
+        """End the stream, and close `items` if it has a `close` method and is not a generator.
+
+        A generator may be running on another thread, and cannot be closed while it runs. It is left to the garbage
+        collector instead.
+        """
         self._iterator = iter(())
         if hasattr(self._items, "close") and not inspect.isgenerator(self._items):
             self._items.close()

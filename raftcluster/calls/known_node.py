@@ -11,7 +11,7 @@ from raftcluster.errors import NotRunning, RaftclusterError, Unavailable
 from raftcluster.internal.waiting.flags import Flag
 
 MINOR_0_5: Final = 4
-"""The first release whose nodes accept large frames, and a socket for each thread of their workers."""
+"""The `minor` of release 0.5, the first whose nodes accept large frames and one socket per worker thread."""
 
 _MOUNT_FOLDER: Final = (
     "a deleted socket is mounted here: mount its folder, since the node makes a new one at each start"
@@ -25,7 +25,11 @@ class KnownNode:
     """One client's knowledge of its node. Thread-safe."""
 
     def __init__(self, path: str, *, is_worker: bool) -> None:
-        """Start with no facts. A worker reconnects whenever it loses a socket; a control socket client does not."""
+        """Start with no facts about the node.
+
+        `is_worker` is True for a worker, which reconnects when it loses a socket, and False for a client of the control
+        socket, which does not.
+        """
         self.path = path
         self.is_worker = is_worker
         self.about: dict[str, Value] | None = None
@@ -42,12 +46,12 @@ class KnownNode:
 
     @property
     def last_facts(self) -> dict[str, Value]:
-        """The last facts that any worker of this application received at this path, even before a fork."""
+        """The last facts that any worker in this process received at this path, including those from before a fork."""
         return _last_facts.get(self.path, {})
 
     @property
     def takes_few_sockets(self) -> bool:
-        """True for an old node that accepts only 128 sockets from its whole host."""
+        """True if the node is older than 0.5, and so accepts only 128 sockets from all processes together."""
         return self.minor < MINOR_0_5 and self.about is not None
 
     def learn(self, about: dict[str, Value]) -> None:

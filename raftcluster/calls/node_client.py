@@ -69,7 +69,10 @@ class NodeClient(ABC):
     """
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
-        """Set up the client. `timeout` applies to calls without a deadline; with None, each call's default applies."""
+        """Set up the client.
+
+        `timeout` applies to calls that are not given a deadline. If it is None, each call uses its own default.
+        """
         self.path = os.fspath(path)
         self._lasting_paths = {self.path: lasting_path(path)}
         self.timeout = timeout
@@ -108,7 +111,7 @@ class NodeClient(ABC):
         return await self.arequest(method, arguments, None)
 
     def request(self, method: str, arguments: dict[str, Value], id: bytes | None) -> Value:
-        """Make a call like `call`, with the request id `id`. With None, a new id is generated."""
+        """Make a call like `call` does, with the request id `id`. If `id` is None, one is generated as needed."""
         connection = self.connection()
         try:
             return self.result(connection, method, *connection.wait(self.outgoing(method, arguments, id)))
@@ -207,7 +210,10 @@ class WorkerBacklog:
 
     @property
     def is_stalled(self) -> bool:
-        """True while the delivery thread is waiting for an unresponsive node, so that callers need not wait too."""
+        """True if the last delivery failed, and the delivery thread is still retrying.
+
+        Callers can then queue their calls instead of waiting for the node themselves.
+        """
         return self._has_failed and self._thread is not None
 
     def attach(self, connection: NodeConnection) -> None:
@@ -242,7 +248,7 @@ class WorkerBacklog:
             self._start()
 
     def flush(self) -> None:
-        """Wait until everything is delivered, unless the node does not answer."""
+        """Wait up to `FLUSH_SECONDS` for the backlog to be delivered. Give up early if the node does not answer."""
         end = time.monotonic() + FLUSH_SECONDS
         while time.monotonic() < end:
             self._attempted.clear()
@@ -294,7 +300,7 @@ class WorkerBacklog:
                 self._thread = None
 
     def _deliver_next(self) -> None:
-        """Try to deliver the oldest call. If there is no call or no connection, make the thread exit."""
+        """Try to deliver the oldest call. If the backlog is empty or no connection is open, make the thread exit."""
         with self._lock:
             if not self._calls:
                 self._queue_counts()

@@ -33,7 +33,10 @@ from raftcluster.internal.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
 
 GRACE_SECONDS: Final = 1.0
-"""How long after its deadline a caller gives up if the shared socket's thread is blocked, e.g. by a callback."""
+"""How long a caller keeps waiting for the shared socket after its deadline.
+
+This limit matters only if the socket's thread is blocked, for example by a callback.
+"""
 
 
 class NodeConnection:
@@ -109,7 +112,10 @@ class NodeConnection:
         return [answers[place] for place in range(len(outgoing))]
 
     def check_may_wait(self) -> None:
-        """Raise `Rejected` inside a command, a read or a callback, where blocking would hold up all other calls."""
+        """Raise `Rejected` where blocking would hold up all other calls.
+
+        That is the case inside a command or a read, and in a callback on the connection's thread.
+        """
         refuse_waiting()
         if self._shared.has_started and self._shared.is_current_thread():
             raise Rejected(
@@ -199,7 +205,10 @@ class NodeConnection:
     # ---- The node's facts
 
     def wait_about(self, seconds: float) -> dict[str, Value]:
-        """Return the node's facts. Raises `NotRunning` or `MissingPrivilege` if none arrive within `seconds`."""
+        """Return the node's facts, waiting up to `seconds` for them.
+
+        If none arrive, raise the reason why the node is unreachable, such as `NotRunning` or `MissingPrivilege`.
+        """
         node = self._node
         # The shared socket and sockets in use are read continuously, but an idle socket may have unread facts.
         if node.about is not None and not self._shared.has_started and not self._pool.is_busy:

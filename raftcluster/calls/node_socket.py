@@ -89,7 +89,10 @@ class NodeSocket:
         return True
 
     def write(self, conversation: Conversation) -> None:
-        """Write as much as fits. If the node is gone, `read` detects that, and the new calls count as unsent."""
+        """Write as much of the conversation's output as the socket accepts.
+
+        If the node is gone, the new calls count as unsent, and the next `read` detects the lost connection.
+        """
         if conversation.out:
             if self._node.is_0_1:
                 self._unwritten += b"".join(map(control_protocol_0_1.request, conversation.out))
@@ -157,7 +160,10 @@ class NodeSocket:
         return True
 
     def _confirm_facts(self) -> None:
-        """Make this socket's facts current. Another socket may have delivered stale ones, buffered while idle."""
+        """Make the facts received on this socket the client's current ones.
+
+        Another socket may have replaced them with stale facts that it had buffered while it was idle.
+        """
         if self._about is not self._node.about and self._about is not None:
             self._node.learn(self._about)
 

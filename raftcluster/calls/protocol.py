@@ -54,7 +54,7 @@ LENGTH_BYTES: Final = 4
 VALUE, ERROR, ITEM, END, BEGUN = range(5)
 INDEX_BYTES: Final = 8
 MINOR_0_6: Final = 5
-"""The first release in which a retried call includes the index at which its first attempt started."""
+"""The `minor` of release 0.6, the first in which a retry includes the log index at which its first attempt started."""
 WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
@@ -241,7 +241,10 @@ def answer(message: Value) -> tuple[int, int, Value]:
 
 
 def lone_value(data: bytes, number: int) -> tuple[int, Value] | None:
-    """Return the kind and value if `data` is exactly one frame with only the VALUE for call `number`, else None."""
+    """Return `(VALUE, value)` if `data` is exactly one frame that holds nothing but the result of call `number`.
+
+    Otherwise, return None.
+    """
     if int.from_bytes(data[:LENGTH_BYTES], "big") != len(data) - LENGTH_BYTES:
         return None
     try:

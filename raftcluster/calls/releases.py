@@ -85,7 +85,10 @@ class NodeTooOld(Rejected):
 
 
 def for_older_node(minor: int, call: str, arguments: Value) -> Value:
-    """Return a call's arguments without those that the node may not know. Raises `NodeTooOld` if they are needed."""
+    """Return a call's arguments, without those that a node of release `minor` may not know.
+
+    Raises `NodeTooOld` if that release lacks the call itself, or an argument that cannot be dropped.
+    """
     for added in RELEASES:
         is_lacking = minor < added.minor
         if is_lacking and call in added.calls:

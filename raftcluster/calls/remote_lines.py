@@ -52,7 +52,10 @@ class RemoteLines(Lines):
         return await super().await_(name, seconds, look, connected_attempt)
 
     def _expect_signals(self) -> bool:
-        """Request the stream if there is none. Its first item makes the waiters recheck, so they miss no change."""
+        """Request the stream of changes if there is none, and return True if it is already delivering signals.
+
+        The stream's first item makes the waiters recheck, so that they do not miss a change.
+        """
         connection = self._client.connection()
         with self._lock:
             if self._stream is None and time.monotonic() >= self._next_request:

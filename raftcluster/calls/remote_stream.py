@@ -237,7 +237,10 @@ class StreamClient(NodeClient):
 
 
 def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list[Value]:
-    """Return all items of a stream that merely carries a long result, and so has the timeout of a plain call."""
+    """Return all items of a stream that is used only to transfer a long result.
+
+    Unlike other streams, it has the timeout of a plain call.
+    """
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
     connection = client.connection()
     try:

@@ -194,7 +194,10 @@ class SharedSocket:
                 item()
 
     def _connect(self, now: float) -> None:
-        """Take an idle socket from the pool, since the process may no longer be allowed to connect, or open one."""
+        """Take an idle socket from the pool, or open a new one if there is none.
+
+        The pool comes first, because the process may no longer have permission to connect.
+        """
         self._socket = self._pool.take_idle()
         if self._socket is None:
             self._socket = NodeSocket.connect(self._node)

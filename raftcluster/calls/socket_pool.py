@@ -83,9 +83,11 @@ class SocketPool:
     def run(
         self, calls: Sequence[PendingCall], other_way: OtherWay, first: NodeSocket | None = None
     ) -> list[PendingCall]:
-        """Make the calls, and wait until each has its `answer`. They may already have started on socket `first`.
+        """Make the calls on the caller's thread, and wait for their answers.
 
-        If no socket can be opened and `other_way` is connected, return the calls that are still unanswered.
+        `first` is a socket on which the calls may already have been started. The result is normally empty. If the pool
+        has no working socket for the calls and `other_way` is connected, the calls that are still unanswered are
+        returned, for the caller to make on the shared socket.
         """
         conversation = Conversation(self._node)
         for pending in calls:
@@ -104,7 +106,7 @@ class SocketPool:
         return list(conversation.pending.values())
 
     def read_facts(self, seconds: float) -> None:
-        """Read any facts that the node has sent. A new socket waits up to `seconds` for the first ones."""
+        """Read any facts that the node has sent. On a new socket, wait up to `seconds` for the node's greeting."""
         conversation = Conversation(self._node)
         end = time.monotonic() + seconds
         while socket := self.take_idle():
@@ -138,7 +140,10 @@ class SocketPool:
             turn.set()
 
     def _keep_connecting(self, conversation: Conversation, other_way: OtherWay) -> None:
-        """Keep trying new sockets, and those that other threads return to the pool, until the calls finish."""
+        """Keep trying new sockets, and those that other threads return to the pool.
+
+        Return once the calls have finished, or `other_way` is connected and can take them over.
+        """
         turn = Flag()
         try:
             for pause in retry_pauses():
@@ -179,11 +184,17 @@ class SocketPool:
         return None
 
     def _may_have_socket(self, conversation: Conversation) -> bool:
-        """Return True while descriptors are plentiful, and otherwise for the `KEPT_SOCKETS` oldest callers."""
+        """Return True if this caller may open a socket of its own.
+
+        When descriptors are scarce, only the `KEPT_SOCKETS` oldest callers may.
+        """
         return not self._is_crowded or conversation in islice(self._busy.copy(), KEPT_SOCKETS)
 
     def _converse(self, socket: NodeSocket, conversation: Conversation, turn: Flag | None = None) -> None:
-        """Use the socket until the calls finish or it is lost. The caller keeps its `turn` until the greeting."""
+        """Run the conversation on the socket until its calls finish or the socket is lost.
+
+        `turn` is the caller's place in the queue for idle sockets, which it keeps until the node has sent its greeting.
+        """
         is_reusable = False
         try:
             self._busy[conversation] = socket

@@ -23,7 +23,7 @@ ARBITER_RETRY_SECONDS: Final = 10.0
 
 
 ARBITER: Final = "arbiter"
-"""The field of node.json and of the hello that is true for an arbiter."""
+"""The field that marks a node as an arbiter, both in node.json and in the hello that it sends to its peers."""
 
 
 def arbiter_hello(facts: Mapping[str, Any]) -> dict[str, bool]:
@@ -59,7 +59,8 @@ class Arbiter(Background):
     def _transfer(self, replica: Replica) -> bool:
         """Start a leadership transfer to a voter that would remain the leader. Runs on the tick thread.
 
-        Return False if there is no such voter, or if another node is the leader.
+        Return False if there is no such voter, or if another node is the leader. Also return False if this node
+        recently took over because the previous leader could not reach all voters.
         """
         if replica.leadership.is_bridging:
             return False

@@ -56,7 +56,7 @@ REFUSED_HOSTS: Final = 256
 """Maximum number of refused hosts that are remembered in order to suppress duplicate events."""
 
 Leadership = Callable[[], tuple[str | None, int]]
-"""Returns the leader's id or None, and the term. Raises `RaftclusterError` when the node has stopped."""
+"""A function that returns the leader's id (or None) and the term. It raises an error if the node has stopped."""
 
 
 class Auditor(Background):
@@ -138,7 +138,7 @@ class Auditor(Background):
         self._wake.set()
 
     def post_start(self, product: str, address: Address) -> None:
-        """Record the node's start, and also the artifact if the program was installed by a push."""
+        """Queue an event for the node's start, and another that names the artifact if the program was pushed here."""
         self.post("node-started", version=product, listen="{}:{}".format(*address))
         if pushed := artefact.running():
             self.post("node-artefact", artefact=pushed)

@@ -44,7 +44,10 @@ class ChangeFeed:
         self._recorded = self._read()
 
     def begin(self) -> dict[str, int]:
-        """Set a new node's starting point, and return each trail's last recorded number. Raises `Unavailable`."""
+        """Return the number of each trail's last recorded change. Raises `Unavailable`.
+
+        On a new node, the first call determines and stores the starting point in each trail.
+        """
         if self._recorded is None:
             self._recorded = self._first_numbers()
             keep_progress(self._directory, FILE, self._recorded)

@@ -117,10 +117,10 @@ class Exclusions(Background):
         self.wake()
 
     def _stop(self, reason: str, stored: Evidence | None = None) -> None:
-        """Raise `Excluded`.
+        """Stop this node by raising `Excluded`.
 
-        If `stored`, the evidence saved before startup, is given, the members are contacted to work out the error's
-        remedy. That must not happen on the tick thread.
+        `stored` is the evidence that was saved before startup. If it is given, the other members are contacted to work
+        out the error's remedy, so it must not be given on the tick thread.
         """
         name = self._facts["name"]
         step = stored_step(

@@ -70,7 +70,10 @@ class Extensions:
     # ---- Lifecycle
 
     def open(self, context: NodeContext) -> None:
-        """Open each extension, propagating its errors. Raises `Rejected` if one declares a call it cannot execute."""
+        """Open each extension, and propagate any error that it raises.
+
+        Raises `Rejected` if an application's extension declares a call that it cannot execute.
+        """
         for extension in self._extensions:
             self._opened.callback(extension.close)
             self._opened.callback(context.closing.set)
@@ -123,7 +126,7 @@ class Extensions:
         return _joined(self._ask("warnings", lambda answer, _: hook_answers.texts(answer)))
 
     def troubles(self) -> dict[str, str]:
-        """Return the faults that the extensions report, by alarm code."""
+        """Return the faults that the extensions report, by alarm code. Failing hooks add the `extension` alarm."""
         alarms = _merged(self._ask("alarms", hook_answers.alarms, _ALARM_CODES))
         hooks = self._hooks.copy().values() if self._is_running else ()
         if troubles := sorted(filter(None, (hook.trouble for hook in hooks))):
@@ -169,10 +172,10 @@ class Extensions:
         return _joined(self._ask("destroy_notes", lambda answer, _: hook_answers.texts(answer)))
 
     def _ask(self, name: str, check: _Check, taken: Collection[str] = (), *, may_be_stale: bool = True) -> list[Any]:
-        """Call the hook `name` of each extension, and return the non-empty results. `taken` are the core's keys.
+        """Call the hook `name` of each extension, and return the non-empty results.
 
-        If a hook requests the node's status, the previous results are used, because the hook would otherwise call
-        itself.
+        `check` validates the results of an application's extensions, and `taken` are the keys that the core already
+        uses. If a hook itself requests the node's status, the previous results are used, to avoid infinite recursion.
         """
         answers = []
         for extension in self._with_hook(name):

@@ -19,7 +19,10 @@ from raftcluster.node.hook_answers import WrongAnswerError
 log = logging.getLogger("raftcluster.node")
 
 HOOK_SECONDS: Final = 1.0
-"""Timeout for a hook. One of the callers is the alarm monitor, whose reports are the node's sign of life."""
+"""Timeout for a hook of an application's extension.
+
+One of the callers is the alarm monitor, and the other members rely on its reports to see that this node is alive.
+"""
 
 _this_thread: Final = threading.local()
 
@@ -38,7 +41,7 @@ class Hook:
 
     def __init__(self, extension: str, name: str, *, is_built_in: bool) -> None:
         self.answer: Any = None
-        """The last result. None before the first call returns, and after any error other than `Unavailable`."""
+        """The hook's last result. None before the first call returns, and after any error other than `Unavailable`."""
         self.trouble = ""
         """A description of the hook's fault, for use in an alarm text. Empty while the hook works."""
         self._extension = extension

@@ -1,7 +1,7 @@
 """Validation of the values that the hooks of an application's extension return.
 
 These values are sent to other members and processes. An invalid one would fail there, and take all the valid data in
-the same message with it. Each function returns a copy that is safe to send, or raises `WrongAnswerError`.
+the same message with it. Each public function returns a value that is safe to send, or raises `WrongAnswerError`.
 
 This module is pure: it reads no clock and does no I/O.
 """
@@ -142,7 +142,10 @@ def changes(answer: Iterable[object]) -> list[Audited]:
 
 
 def steps(answer: Iterable[object], after: int, kinds: Iterable[EventKind]) -> list[TrailStep]:
-    """Validate and return trail steps, which must ascend from change `after` and have only events of `kinds`."""
+    """Validate and return the steps of an audit trail.
+
+    Their numbers must be ascending and greater than `after`, and each event must match one of `kinds`.
+    """
     fields = {kind.name: set(kind.fields) for kind in kinds}
     found = []
     for each in answer:

@@ -19,7 +19,10 @@ HAND_OVER_SECONDS: Final = 1.0
 
 
 class LeaderView:
-    """Queries the replica about the leader. Thread-safe. If the node has stopped, the methods raise its error."""
+    """Queries the replica about the leader. Thread-safe.
+
+    If the node has stopped, the methods raise its error, except for `hand_over`, which logs it.
+    """
 
     def __init__(self, runtime: Runtime, label: Callable[[str], str]) -> None:
         """Subscribe to the role changes of `runtime`.

@@ -10,7 +10,7 @@ from raftcluster.membership import audit_trail
 from raftcluster.membership.preference import read_preference
 
 HOLD_SECONDS: Final = 15 * 60.0
-"""How long after a manual transfer leadership is not moved for reasons of distance or preference."""
+"""How long leadership stays put after a manual transfer, even if another member is closer or preferred."""
 
 
 def read_wishes(tables: ReadTables, time: int) -> Wishes:

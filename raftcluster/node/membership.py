@@ -37,7 +37,7 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
 _KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
-"""Codes of a refused readmission that mean that the node needs a token."""
+"""The codes with which a readmission is refused when the node needs a token to get back in."""
 
 
 class NodeMembership:
@@ -184,7 +184,10 @@ class NodeMembership:
         return host, port
 
     def standings(self, view: ClusterView) -> dict[str, MemberStanding]:
-        """Return the known states of unlinked members, and this node's own if it is the cause. Never blocks."""
+        """Return the known states of the members that have no link, by id. Never blocks.
+
+        This node's own state is included if the problem lies with this node.
+        """
         me = self._facts["node_id"]
         standings = self._inquiry.standings()
         # A member that slept through a renewal will catch up. One that took part in it must have been rolled back.
@@ -224,13 +227,16 @@ class NodeMembership:
         return self._inviter.absent() if self._inviter else []
 
     def bury(self, tombstone: bytes, source: str = "a file") -> str:
-        """Verify a tombstone, have the reconciler tear this node down, and return the id of the event."""
+        """Verify a tombstone, have the reconciler tear this node down, and return the id of the destruction event."""
         statement = self._destruction_recorder.verify(tombstone)
         self.reconciler.accept_tombstone(tombstone, source)
         return statement.event_id
 
     def serve_join(self, stream: Stream) -> None:
-        """Serve a host without a certificate, or a member that has moved or is planning to destroy the cluster."""
+        """Serve a stream of the kind `JOIN`.
+
+        It comes from a host that has no certificate, or from a member that has moved or plans to destroy the cluster.
+        """
         if not stream.peer:
             self._admission.join(stream)
             return

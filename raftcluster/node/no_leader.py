@@ -40,7 +40,10 @@ def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unava
 
 
 def _reason(refused: Refused) -> str:
-    """Return the reason for a refusal. A peer's text is quoted, since its "here" and "there" are the peer's."""
+    """Return the reason why a link was refused.
+
+    A peer's text is put in quotes, because words such as "here" and "there" are from the peer's point of view.
+    """
     if refused.by_peer:
         return f'the answer is "{refused.message.removeprefix("the peer refuses: ")}"'
     return refused.message

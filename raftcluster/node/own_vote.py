@@ -19,7 +19,7 @@ from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop,
 log = logging.getLogger("raftcluster.cluster")
 
 LATE_SECONDS: Final = 1.0
-"""Extra time that the caller waits beyond a stop's deadline, in case the tick thread that enforces it hangs."""
+"""How long `give_up` waits beyond `GIVE_UP_SECONDS`, in case the tick thread, which enforces that timeout, hangs."""
 LOOK_SECONDS: Final = 0.02
 """Polling interval while a node waits for its vote."""
 

@@ -34,7 +34,7 @@ MESSAGE: Final = "planned_stop"
 GIVE_UP_SECONDS: Final = 10.0
 """Timeout after which a node stops even if it may still have its vote. The systemd unit allows 60 s for a stop."""
 LOOK_SECONDS: Final = 0.05
-"""Minimum interval at which a node resends its request, and compares the voters with its peers' requests."""
+"""Minimum interval between protocol steps, in which a node resends its request and the leader acts on requests."""
 
 STOP_RULES: Final = {
     "hand_over": "A leader that stops hands the leadership over, since it cannot take its own vote.",
@@ -55,7 +55,7 @@ class StopOutcome(NamedTuple):
     is_given_up: bool
     """Whether the leader has confirmed that it can decide without this node."""
     text: str = ""
-    """A sentence for the log. Empty in a cluster that does not have exactly two voters."""
+    """A sentence for the log. Empty if the protocol does not apply, for example without exactly two voters."""
 
 
 class PlannedStop:
@@ -166,7 +166,10 @@ class PlannedStop:
         return all(map(self._should_vote, voters)) and self._tables().destruction() is None
 
     def _is_waiting_for_vote(self, peer: str) -> bool:
-        """Return True if a linked non-voter should get its vote back. A downgraded peer cannot ask for it."""
+        """Return True if a linked non-voter should get its vote back.
+
+        The peer must have asked for it, unless it was downgraded to a release that cannot ask.
+        """
         has_asked = self._wishes.get(peer) == "back" or not self._can_send(peer) or not self._is_on("on_request")
         return has_asked and self._should_vote(peer)
 

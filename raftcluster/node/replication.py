@@ -207,7 +207,10 @@ class Replication:
     # ---- Callbacks from the replica, on the tick thread
 
     def _on_applied(self, entry: Entry, machines: Collection[str]) -> None:
-        """Carry out migrations before the next entry, then call the listeners. An error stops the node."""
+        """Handle an applied entry: carry out any migration that is due, and then notify the listeners.
+
+        This runs before the next entry is applied. An error stops the node.
+        """
         _, index, _ = entry
         if index == self.replica.journal.base_index:  # The tables were replaced by a snapshot.
             self.migrator.on_tables()

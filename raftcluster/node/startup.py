@@ -79,7 +79,10 @@ def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Seq
 
 
 def settle_features(directory: DataDirectory, facts: dict[str, Any], features: Sequence[str] | None) -> dict[str, str]:
-    """Return an alarm while the node relies on features assumed by a restore. Drop them once `features` is given."""
+    """Return the `features` alarm while the node relies on features that a restore assumed, or else an empty dict.
+
+    Once the application passes `features`, the assumed ones are removed from node.json.
+    """
     assumed = ", ".join(facts.get(ASSUMED, ()))
     if features is None and assumed:
         text = (
@@ -103,7 +106,10 @@ def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: Clu
 
 
 def mark_started(directory: DataDirectory, entries: LogStore) -> None:
-    """Record the node's first start. The log gets its first entry before this node can be asked for a vote."""
+    """If this is the node's first start, record it in the data directory.
+
+    The log is made durable first, so that it has its first entry before this node can be asked for a vote.
+    """
     if not has_run(directory):
         entries.block()
         directory.write(STARTED, b"")

@@ -14,7 +14,10 @@ from raftcluster.node.hook import Hook
 
 
 class WatchedTrail(AuditTrail):
-    """Calls a trail's methods as hooks. The trail appears empty while they fail or its state machine is not running."""
+    """Wraps an audit trail, and calls each of its methods through a `Hook`.
+
+    The trail appears empty while those methods fail, or while its state machine is not running.
+    """
 
     def __init__(
         self, trail: AuditTrail, kinds: Sequence[EventKind], node: ExtendedNode, hook: Callable[[str], Hook]

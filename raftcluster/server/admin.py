@@ -163,7 +163,10 @@ class RemoteMembers(ApiPart):
         reason: str = "",
         author: str = "",
     ) -> IssuedInvitationDict:
-        """Remove the member `old` and invite the host `new`. See `remove` for `force`, and `invite` for the rest."""
+        """Remove the member `old`, and invite the host `new`.
+
+        See `remove` for `force`, and `invite` for the other arguments and the result.
+        """
 
     @CALLS.declared("members.move")
     @draws_one_id
@@ -192,7 +195,7 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.confirm_clock")
     @draws_one_id
     def confirm_clock(self, today: str) -> None:
-        """Confirm the leader's clock with today's date, so that cluster time that is days behind jumps to it."""
+        """Confirm that the leader's clock shows today's date. If cluster time is days behind, it then jumps ahead."""
 
     @CALLS.declared("members.rename_product")
     @draws_one_id
@@ -308,7 +311,8 @@ class CoreClient(NodeApi):
         """Make another member the leader.
 
         Args:
-            node: The member's name or id. Defaults to the voter whose log is most advanced.
+            node: The member's name or id. By default, the leader chooses another voter, preferring a nearby one that
+                has caught up.
             reason, author: Recorded in the audit trail.
 
         Returns:
@@ -455,7 +459,10 @@ class CoreClient(NodeApi):
         connection.drop()
 
     def patience(self, seconds: float | None = None) -> float:
-        """Return the timeout of the whole call, since connecting fails immediately if no node is running."""
+        """Return how long a call waits for its node, which is the call's whole timeout.
+
+        No shorter limit is needed, because connecting fails immediately if no node is running.
+        """
         return ANSWER_SECONDS if seconds is None else seconds
 
 

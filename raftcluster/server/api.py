@@ -53,7 +53,10 @@ def _is_private(node: Any, machine: str) -> bool:
 def _propose(
     node: Any, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS, caller: bytes | None = None
 ) -> Value:
-    """Return `Node.submit` with all arguments bound except the server's callback and the request id."""
+    """Prepare a client's command, and return the function that submits it.
+
+    That function is a `submit` method with all arguments bound except the callback and the request id.
+    """
     if _is_private(node, machine):
         raise Rejected(f"{machine} takes no commands of workers", subject=machine, remedy="use its methods")
     if caller is not None and (proposer := node.objects.proposer(machine, caller)):
@@ -149,7 +152,10 @@ QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows)
 
 
 class RemoteProposer:
-    """Sends commands to the node. A handle has one per method, with the packed `MethodTypes` as `caller`."""
+    """Sends commands to the node.
+
+    A replicated object's handle has one proposer per method, whose `caller` is that method's packed `MethodTypes`.
+    """
 
     def __init__(self, client: StreamClient, caller: bytes | None = None) -> None:
         self._client = client

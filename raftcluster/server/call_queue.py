@@ -19,7 +19,10 @@ CALL_BYTES: Final = 4 * limits.KIB
 """Overhead charged for each queued call, in addition to its arguments."""
 
 Begin = Callable[[float], None]
-"""Hands a call to a thread, given the seconds that it waited. Raises `RuntimeError` if no thread can be started."""
+"""A function that hands a call to a thread, given the seconds for which the call was queued.
+
+It raises `RuntimeError` if no thread can be started.
+"""
 
 
 @dataclass(slots=True)

@@ -86,7 +86,10 @@ from raftcluster.server.large_frames import LargeFrame, RefusedCall
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
-"""Number of retries of a server's first call to its node, which may be catching up. They take about a minute."""
+"""How many times a starting server retries its first call to the node, which may still be catching up.
+
+The retries take about a minute in total.
+"""
 WORKER_CONNECTIONS: Final = 128
 """Number of connections that the worker socket always accepts. It accepts more as far as `open_files` allows."""
 BACKLOG: Final = 4_096
@@ -96,15 +99,24 @@ ACCEPTS: Final = 64
 REFUSED_CONNECTIONS: Final = 32
 """Maximum number of refused connections that are kept open so that their clients can read the reason."""
 UNSENT_BYTES: Final = 128 * limits.MIB
-"""Limit on the unread answers of all clients together. Above it, clients that do not read are disconnected early."""
+"""Limit on the total size of all clients' unread answers.
+
+Above it, clients that are not reading their answers are disconnected sooner.
+"""
 QUEUE_SECONDS: Final = 100.0
 """How long a call without a deadline waits for a thread. Shorter than the client's own timeout."""
 WORKER_THREADS: Final = 16
 """Number of threads that execute calls."""
 WORKER_STREAMS: Final = 64
-"""Maximum number of threaded streams for all workers together. The application's extensions get as many again."""
+"""Maximum number of streams that run on their own threads, for all workers together.
+
+The streams of the application's extensions have a separate limit of the same size.
+"""
 WORKER_LOOP_STREAMS: Final = limits.WORKER_PENDING // 2
-"""Maximum total number of streams on one connection. It leaves capacity for the connection's calls."""
+"""Maximum number of open streams on one connection, beyond which streams that run as loop tasks are refused.
+
+The limit leaves capacity for the connection's calls.
+"""
 LOOP_TASKS: Final = 65_536
 """Maximum number of reads and streams that run as loop tasks, for all clients together."""
 LOOP_ROWS: Final = 4_096
@@ -222,7 +234,10 @@ class CallServer:
         self._thread = thread
 
     def _first_facts(self) -> dict[str, Value]:
-        """Return the node's facts, with retries, since replaying the log at startup may outlast a call's timeout."""
+        """Return the node's facts, retrying while the node is unavailable.
+
+        Replaying the log at startup may take longer than a call's timeout.
+        """
         for _ in range(START_RETRIES):
             with contextlib.suppress(Unavailable):
                 return self.facts()
@@ -254,7 +269,10 @@ class CallServer:
         return ""
 
     def _probe(self) -> None:
-        """Raise an error if a call with a shortcut would fail. Only such calls count as attempts of `_job`."""
+        """Probe each call that has a shortcut, and raise an error if one would fail.
+
+        Only those calls count as successes or failures of the server's `Job`.
+        """
         for offered in self._calls.values():
             if offered.call.shortcut is not None:
                 offered.call.shortcut.probe(offered.owner)
@@ -858,7 +876,7 @@ CALLS_0_1: Final = [Call(name, run=_lease_rows) for name in ("lease.get", "lease
 
 
 class _Answer(NamedTuple):
-    """A message from a thread to a client."""
+    """A message that another thread passes to the event loop, to be sent to a client."""
 
     kind: int
     value: Value

@@ -50,11 +50,17 @@ from raftcluster.transport import sockets
 WORKER_ANSWER_SECONDS: Final = 30.0
 """Time within which a worker must read answers once its socket buffer is full."""
 READ_BYTES: Final = 32 * limits.KIB
-"""Maximum size of one read from a connection, before the others get their turn. Longer frames count as large."""
+"""Maximum number of bytes read from one connection before the other connections get their turn.
+
+A frame that is longer than this counts toward `ARRIVING_BYTES`.
+"""
 ARRIVING_BYTES: Final = 128 * limits.MIB
 """Limit on the total size of the large frames being read. Further ones wait in their sockets."""
 BEGUN_SECONDS: Final = 1.0
-"""Interval at which a worker that sends changes is told the node's index. Most calls thus avoid a second write."""
+"""Minimum interval between BEGUN messages, which tell a worker that makes changes the node's applied index.
+
+Each of them costs an extra write, which the interval avoids for most calls.
+"""
 
 log = logging.getLogger("raftcluster.workers")
 
@@ -119,7 +125,10 @@ class Traffic:
         self._steps.clear()
 
     def may_read(self, connection: ClientConnection, size: int) -> bool:
-        """Return True if there is capacity for this large frame. Otherwise the connection resumes once there is."""
+        """Reserve `size` bytes for the connection's large frame, and return True if it may be read now.
+
+        Otherwise, the connection is resumed as soon as there is capacity.
+        """
         if connection not in self._large_frames:
             self._waiting_frames[connection] = size
             self._admit_frames()
@@ -178,7 +187,11 @@ class ClientConnection:
     # ---- Methods for the server
 
     def start(self, *, is_surplus: bool) -> None:
-        """Start serving the client, or refuse it. With `is_surplus`, a refusal does not wait for the first frame."""
+        """Start serving the client, or refuse it.
+
+        `is_surplus` means that there are far too many connections. The client is then greeted or refused without
+        waiting for its first frame.
+        """
         forks.release(self.descriptor)
         self._socket.setblocking(False)
         self._pause(False)
@@ -187,7 +200,11 @@ class ClientConnection:
             self._greet()
 
     def overdue(self, now: float, *, is_pressed: bool) -> str | None:
-        """Return the reason to disconnect the client, or None. `is_pressed` means unread answers are filling memory."""
+        """Return the reason to disconnect the client, or None if it is not overdue.
+
+        `is_pressed` means that unread answers are using too much memory, which shortens the time allowed for reading
+        them.
+        """
         if self.unsent and now > self._since + (limits.PRESSED_SECONDS if is_pressed else WORKER_ANSWER_SECONDS):
             return "does not read its answers"
         if not self._is_paused and self._reader.is_unfinished and now > self._since + limits.FRAME_SECONDS:

@@ -32,7 +32,10 @@ Action = Literal["read", "set", "delete"]
 
 
 class ProductKeys(NamedTuple):
-    """The keys under one prefix, and the dedicated call for each action. None allows only root and the node's user."""
+    """The keys under one prefix, and the name of the dedicated call for each action.
+
+    If an action has None instead of a call, only root and the node's user may perform it.
+    """
 
     prefix: str
     read: str
@@ -44,7 +47,7 @@ class ProductKeys(NamedTuple):
     """A regular expression for the part after the prefix. Keys that do not match belong to the application."""
 
     def covers(self, key: str) -> bool:
-        """Return True if `key` is one of these keys. It must not be an override."""
+        """Return True if `key` belongs to this group. `key` must be a plain key, not a per-node override."""
         return key.startswith(self.prefix) and re.match(self.rest, key.removeprefix(self.prefix)) is not None
 
 
@@ -77,7 +80,10 @@ class KeyRights:
             raise _refusal(action, key)
 
     def check_type(self, action: Action, prefix: Value) -> None:
-        """Raise `MissingPrivilege` if a type at `prefix` would govern forbidden keys. It covers all keys below it."""
+        """Raise `MissingPrivilege` if a type registered at `prefix` would apply to forbidden keys.
+
+        A type applies to all keys below its prefix.
+        """
         if isinstance(prefix, str):
             folder = shared_key(f"{prefix}/")
             is_above = any(row.prefix.startswith(folder) for row in self._forbidden[action])

@@ -16,7 +16,7 @@ OTHER_FILES: Final = 1_512
 SPARE_FILES: Final = 256
 """Number of descriptors that workers always leave free, however many the application itself has open."""
 SELECTABLE_FILES: Final = 1_024
-"""The lowest descriptor for which `select`, which the application may use, fails."""
+"""The lowest descriptor number that `select` cannot handle. The application may depend on `select`."""
 
 
 def file_limit() -> int:

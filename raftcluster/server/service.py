@@ -212,7 +212,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._answer_probes(answering)
 
     def _answer_probes(self, answering: ExitStack) -> None:
-        """Answer health probes in place of the node's web server, until `answering` is closed."""
+        """If a web address is configured, answer health probes in place of the web server until `answering` closes."""
         if self._web_address is not None:
             with _needing_web_extra():
                 from raftcluster.server.web.waiting import answering_probes
@@ -220,7 +220,10 @@ class CoreService(ABC, Generic[NodeT]):
             answering.enter_context(answering_probes(self._web_address, lambda: self._waiting))
 
     def _start_servers(self, starting: ExitStack, probes: ExitStack) -> None:
-        """Start the core's servers, the control socket first so that `status` works. `starting` will close them."""
+        """Start the core's servers, and register their cleanup with `starting`.
+
+        The control socket starts first, so that `status` works as early as possible.
+        """
 
         def start(server: CallServer | WebServer) -> None:
             server.start()

@@ -147,7 +147,8 @@ class CoreWorker(NodeApi, Closing):
         If the node is responding, any undelivered mail log entries and counts are sent to it first.
 
         Raises:
-            Rejected: The call was made in a callback, whose thread would wait for itself.
+            Rejected: The call was made where waiting is not allowed: in a callback of `submit`, or inside a command or
+                a read.
         """
         forks.notice()
         for connection in self._connections:

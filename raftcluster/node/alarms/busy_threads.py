@@ -53,7 +53,10 @@ class BusyThreads(Background):
         return LOOK_SECONDS
 
     def _is_program_busy(self) -> bool:
-        """Return True if several application threads used most of the process's CPU time since the last poll."""
+        """Return True if several application threads together used most of the process's CPU time.
+
+        The CPU time is measured since the previous call.
+        """
         threads_before = self._thread_seconds
         process_before = self._process_seconds
         self._thread_seconds = _seconds_of_other_threads()

@@ -36,7 +36,7 @@ class AlarmKind:
     """When the alarm is cleared, worded to complete the sentence "It ends ..."."""
 
     level: Literal["warning", "critical"] = "warning"
-    """`critical` if a node cannot make decisions with the cluster, or bases them on different data."""
+    """`critical` if the alarm means that a node cannot decide with the cluster, or decides on different data."""
     unready: Unready | None = None
     """If set, the alarm makes the affected node unready."""
     is_measured: bool = False
@@ -45,17 +45,20 @@ class AlarmKind:
     """Whether several nodes report the same fault, which then counts as one cluster-wide alarm."""
 
     rank: int = 0
-    """Causal order: any alarm of a lower rank may be the cause of this one, so the next step addresses the lowest."""
+    """The alarm's place in the causal order. An alarm of a lower rank may be the cause of this one.
+
+    The operator's next step therefore addresses the alarm with the lowest rank.
+    """
     is_obstacle: bool = False
-    """Whether the alarm explains why members cannot connect. If so, its step precedes those for missing members."""
+    """Whether the alarm explains why members cannot connect. If so, it is addressed before any missing members."""
     is_advised: bool = False
     """Whether the remedy depends on the other members. If so, the next step is appended to the alarm's text."""
     short_remedy: str = ""
-    """The remedy to attach to the alarm, because the reporting component's text names only the cause."""
+    """The remedy to attach to the alarm when the reporting component's text names only the cause."""
     command: str = ""
-    """Arguments of the `raftcluster` command that is the next step. Empty if the alarm needs a repair or just time."""
+    """Arguments of the `raftcluster` command to suggest as the next step. Empty if there is no such command."""
     repair: str = ""
-    """The description of the repair that the next step shows instead of the alarm's own remedy."""
+    """If set, the repair that the next step suggests instead of the alarm's own remedy."""
     needs_restart: bool = False
     """Whether the next step includes a restart of the node after the repair."""
     needs_all_members: bool = False
@@ -927,5 +930,8 @@ KINDS: Final = {kind.code: kind for kinds in TOPICS.values() for kind in kinds}
 
 
 def kind_of(code: str) -> AlarmKind:
-    """Return the catalog entry for `code`. Codes of extensions, errors and later releases are plain warnings."""
+    """Return the catalog entry for `code`.
+
+    A code that is not in the catalog, such as that of an extension, an error or a later release, is a plain warning.
+    """
     return KINDS.get(code) or AlarmKind(code, meaning="", remedy="", ends="")

@@ -28,7 +28,10 @@ class Debouncer:
     def step(
         self, now: float, found: Iterable[AlarmCondition], known: Mapping[Key, ClusterAlarm]
     ) -> list[ClusterAlarm]:
-        """Return the active alarms, given the conditions `found` now. Already `known` alarms skip the hold time."""
+        """Return the active alarms, given the conditions that were `found` at time `now`.
+
+        A condition whose alarm is already `known` is raised without waiting for its hold time.
+        """
         present = {each.alarm.key: each for each in found}
         self._since = {key: self._since.get(key, now) for key in present}
         self._raised = {key: each for key, each in self._raised.items() if now < each.until}
@@ -40,7 +43,7 @@ class Debouncer:
         return alarms[: limits.ALARMS]
 
     def is_present(self, key: Key) -> bool:
-        """Return True if the last step saw this condition, whether or not it has become an alarm yet."""
+        """Return True if the condition was present at the last step, whether or not it has become an alarm yet."""
         return key in self._since
 
     def restart_waits(self) -> None:

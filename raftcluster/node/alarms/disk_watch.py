@@ -15,9 +15,9 @@ from raftcluster.internal.background import Background
 DISK_PROBE_SECONDS: Final = 2.0
 """Interval between the fsync calls that test whether the disk responds."""
 PROBES_PER_WRITE: Final = 5
-"""Only one in this many probes has something to sync, which writes about 12 kB.
+"""One in this many probes modifies the file, so that its fsync writes about 12 kB.
 
-The other probes may never reach a disk that has no write cache.
+The other probes have nothing to sync, and may never reach a disk that has no write cache.
 """
 
 

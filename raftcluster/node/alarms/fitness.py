@@ -14,11 +14,20 @@ from raftcluster.node.alarms.catalogue import kind_of
 from raftcluster.status import NodeStatus, has_leader
 
 BEHIND_SECONDS: Final = 3.0
-"""A member is behind if it may lack entries committed this long ago. Longer than an election with a split vote."""
+"""A member counts as behind if it may lack entries that were committed this many seconds ago.
+
+The value is longer than an election with a split vote takes.
+"""
 READY_ENTRIES: Final = 1_000
-"""Maximum number of committed but unapplied entries. With more, a node is behind, since checks would wait for them."""
+"""Maximum number of committed entries that a ready node may have left to apply.
+
+With more, the node counts as behind, because checks would have to wait for those entries.
+"""
 UNWATCHED_SECONDS: Final = 5.0
-"""Time without a monitor step after which a node's alarms are meaningless. Steps normally run twice a second."""
+"""If the alarm monitor has not completed a step for this long, the node's alarms can no longer be trusted.
+
+The monitor normally takes two steps per second.
+"""
 
 
 def unfit_reason(status: NodeStatus) -> str:
@@ -34,7 +43,10 @@ def alarmed_reason(status: NodeStatus) -> str:
 
 
 def _missing_evidence(status: NodeStatus) -> str:
-    """Return why the status itself shows the node to be unfit, or "". Before 0.4, a status has no ages to check."""
+    """Return the reason if the status, apart from its alarms, shows that the node is unfit. Otherwise return "".
+
+    The status of a node before release 0.4 lacks `state_age` and `alarms_age`, so those checks are skipped.
+    """
     if status["failure"]:
         return "the node has failed"
     if status["storage"] != "ok":

@@ -89,7 +89,10 @@ class NodeHealth:
 
 
 def _unfitness(status: NodeStatus) -> list[ClusterAlarm]:
-    """Return a warning if the node is unfit and no alarm reports it. It is neither sent to peers nor announced."""
+    """Return the `not-ready` warning in a list if the node is unfit and no alarm says so, or else an empty list.
+
+    This warning is neither sent to peers nor announced.
+    """
     reason = unfit_reason(status)
     if not reason or alarmed_reason(status):
         return []

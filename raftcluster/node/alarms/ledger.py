@@ -56,7 +56,7 @@ class AlarmLedger:
     def merge(self, changes: Iterable[AlarmChange]) -> None:
         """Merge `changes` into the ledger, keeping the latest change of each alarm.
 
-        If there are more than `limits.ALARMS` alarms, those that were cleared first are dropped.
+        If there are more than `limits.ALARMS` alarms, the excess is dropped, starting with the oldest cleared ones.
         """
         oldest_first = sorted([*self.changes.values(), *changes])
         latest = {each.alarm.key: each for each in oldest_first}

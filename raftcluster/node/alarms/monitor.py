@@ -57,7 +57,7 @@ LOOKUP_SECONDS: Final = 60.0
 LOOKUP_AGAIN_SECONDS: Final = 3.0
 """Interval between lookups while a name does not resolve, this host's address is lost, or a voter has no link."""
 STREAM_AGAIN_SECONDS: Final = 3.0
-"""Retry interval for a stream that could not be opened to a linked peer. Retries continue until it opens."""
+"""Interval between attempts to open a stream to a linked peer after a failure, until one succeeds."""
 
 
 class AlarmMonitor(Background):
@@ -161,7 +161,7 @@ class AlarmMonitor(Background):
         return first_step(situation, alarms, sample.joining.values(), sample.absent).to_value()
 
     def lately_linked(self) -> set[str]:
-        """Return the ids of the peers that had a link too recently to count as down."""
+        """Return the ids of the peers that have a link, or lost it too recently to count as down."""
         return self._tracker.lately_linked()
 
     def _on_message(self, peer: str, message: messages.Message) -> None:
@@ -232,7 +232,7 @@ class AlarmMonitor(Background):
                 self._begin(f"dial-{peer}", partial(self._sampler.try_stream, peer))
 
     def _send_reports(self, now: float, sample: NodeSample) -> None:
-        """Send each linked peer its report message if the content changed or a sign of life is due."""
+        """Send the alarm report to each linked peer that supports it, if it has changed or a heartbeat is due."""
         self._sent = {peer: self._sent.get(peer, (now, {})) for peer in sample.links if peer not in sample.older}
         for peer, (at, last) in self._sent.items():
             message = self._tracker.message(peer)

@@ -14,7 +14,7 @@ from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications
 
 ALARM_COMMAND_SECONDS: Final = 30.0
-"""Timeout after which the operator's command is killed, because it holds up the next alarm."""
+"""Timeout after which the operator's command is killed, so that it does not hold up the next alarm."""
 
 
 def run_command(command: str, change: AlarmChange, cluster: str, node: str) -> str:

@@ -18,11 +18,17 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
 _FIELD: Final = "own_addresses"
-"""The field of node.json with the advertised IP addresses that this host had when it was last seen to have any."""
+"""The field of node.json that lists the advertised IP addresses that were last found on this host.
+
+It keeps its value while the host has none of them.
+"""
 
 
 class OwnAddress:
-    """Tracks whether this host still has its advertised address. One thread calls `look`; any may read `lost`."""
+    """Tracks whether this host still has its advertised address.
+
+    Only one thread calls `look`, but any thread may read `lost`.
+    """
 
     def __init__(self, directory: DataDirectory, facts: Mapping[str, Any]) -> None:
         """Load the host's last known addresses from `facts`, the content of node.json."""

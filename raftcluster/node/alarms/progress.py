@@ -17,11 +17,17 @@ from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 DEGRADED_SECONDS: Final = 5.0
 """How long a node must answer checks without the cluster to count as degraded. Longer than a leader change."""
 DEGRADED_CHECKS: Final = 3
-"""Minimum number of consecutive failed checks for `degraded`. At a quiet site, a few may each have hit an election."""
+"""Minimum number of failed checks in a `DegradedSeries` for the `degraded` alarm.
+
+At a quiet site, a smaller number of checks may each have coincided with an election.
+"""
 LATE_CHECKS_SECONDS: Final = 60.0
 """Time window over which the share of late checks is computed."""
 RECOVERY_SECONDS: Final = 2.5
-"""How long a node stays degraded after its last degraded step. Under overload, late answers come in waves."""
+"""How long a recovering node still counts as degraded after the last step in which its checks mostly failed.
+
+Under overload, late answers come in waves.
+"""
 OVERLOAD_SECONDS: Final = 16.0
 """A second, shorter window for the share of late checks, so that a sustained overload is detected quickly."""
 DEGRADED_QUIET_SECONDS: Final = 30.0
@@ -93,7 +99,7 @@ class DegradedSeries(NamedTuple):
 
 
 class _CheckStep(NamedTuple):
-    """The checks between one sample and the next."""
+    """The numbers of checks between two samples that were decided by the cluster, and answered without it."""
 
     at: float
     decided: int
@@ -138,7 +144,7 @@ class CheckHistory:
         return series if is_long and is_recent else None
 
     def late_share(self) -> float:
-        """Return the share of the recent checks that were answered without the cluster."""
+        """Return the share of recent checks answered without the cluster, in whichever of the two windows is worse."""
         return max(self._late_share_of(OVERLOAD_SECONDS), self._late_share_of(LATE_CHECKS_SECONDS))
 
     def _late_share_of(self, seconds: float) -> float:

@@ -196,7 +196,10 @@ class NodeSampler:
         return {member: each for member, each in (answers | proven | renewed).items() if member not in links}
 
     def _failed_streams(self, observers: Collection[str]) -> dict[str, str]:
-        """Return why new connections to linked peers fail. Skips arbiters and observers, which may be behind NAT."""
+        """Return a description of the failure for each linked peer to which new connections fail.
+
+        Arbiters and observers are skipped, because they may be behind NAT.
+        """
         needed = {peer for peer, link in self._mesh.links().items() if not link.hello.get(ARBITER)} - {*observers}
         return {peer: failure for peer, failure in self._mesh.failed_streams().items() if peer in needed}
 

@@ -34,7 +34,10 @@ from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 ALARM_STALL_SECONDS: Final = 3.0
 """A gap between two samples that is longer than this means that this node was stalled."""
 ALARM_STALL_COUNTS_SECONDS: Final = 0.5
-"""Disk wait counted for a write that outlasts a stall, because the node was running when the stall ended."""
+"""Seconds of disk wait to count for a write that is still pending after this node was stalled.
+
+The length of the stall is not counted, but the node was running when the stall ended.
+"""
 LATE_CHECKS_SHARE: Final = 0.1
 """Share of late checks that raises an alarm. A leader change stays below it."""
 
@@ -84,7 +87,7 @@ class AlarmTracker:
         self.shown = self.alarms
         """`alarms` as shown to this node's operator, with the alarms of all other observers aggregated."""
         self.own: list[ClusterAlarm] = []
-        """The alarms that this node detected itself, aggregated in the same way as `shown`."""
+        """The active alarms that this node detected itself, with those of other observers aggregated."""
         self.reached: set[str] = set()
         """Members that a linked peer hears from. They are running even if this node has no link to them."""
         self.full: list[str] = []
@@ -250,7 +253,10 @@ class AlarmTracker:
     def _find_progress(
         self, sample: NodeSample, reports: Mapping[str, _Report], down: set[str], full: list[str]
     ) -> Iterator[AlarmCondition]:
-        """Yield conditions about the log, the leader and checks, unless a lost quorum or a bad disk explains them."""
+        """Yield the conditions for lagging members, a missing leader and failing checks.
+
+        Conditions that a lost quorum or a full or hung disk already explains are left out.
+        """
         behind = self._log.step(self._now, sample)
         series = self._checks.step(self._now, sample.checks)
         lost = {*down, *full}
@@ -288,7 +294,10 @@ class AlarmTracker:
         return peer in self._linked and not reports_it_itself
 
     def _find_unheard(self, sample: NodeSample, peers: set[str], before: float) -> set[str]:
-        """Return the peers whose reports are overdue, and forget former members. `before` is the last step's time."""
+        """Return the peers whose reports are overdue, and discard the state of former members.
+
+        `before` is the time of the previous step.
+        """
         now = self._now
         # A peer of an older version sends no reports, so its link counts as its sign of life.
         self._heard = {each: now if each in sample.older else self._heard.get(each, now) for each in peers}

@@ -50,7 +50,10 @@ class WebCertificate:
         self._load()
 
     def refresh(self) -> None:
-        """Reload after a change. Keeps the old context while the files are unusable, such as midway through a copy."""
+        """Reload the TLS context if the files or the roots have changed.
+
+        While the files are unusable, such as midway through a copy, the old context is kept.
+        """
         try:
             self._load()
             self._trouble = ""

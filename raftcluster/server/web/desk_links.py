@@ -33,7 +33,7 @@ LINK_CHANGE_SECONDS: Final = 5.0
 
 PREFIX: Final = ACCESS_LINKS
 REVOKED: Final = "web/links-revoked"
-"""While this file exists, the node refuses links issued up to the time that it contains, in milliseconds."""
+"""A file that holds a time in milliseconds. While it exists, the node refuses links issued up to that time."""
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")
 
 log = logging.getLogger("raftcluster.web")
@@ -96,7 +96,10 @@ def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -
 
 
 def withdraw_all(node: CoreNode, author: str) -> int:
-    """Withdraw all links, and return their number. If that fails for lack of a quorum, this node still refuses them."""
+    """Withdraw all links, and return how many were valid.
+
+    If the withdrawal fails for lack of a quorum, this node still refuses the links.
+    """
     until = max([int(time.time() * 1000), _revoked_until(node), *(link.issued for link in _valid(node))])
     node.directory.write(REVOKED, str(until).encode())
     _catch_up(node)

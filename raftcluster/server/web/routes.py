@@ -42,7 +42,10 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
 }
 TOKEN_HEADER: Final = "X-Raftcluster-Token"
-"""The header in which the page sends its token. A reverse proxy may need `Authorization` for a password."""
+"""The header in which the page sends its token.
+
+The page does not use `Authorization`, because a reverse proxy may need that header for a password.
+"""
 _ISSUED_BY: Final = {
     tokens.PAGE: "raftcluster web token",
     tokens.METRICS: "raftcluster web token --metrics",

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
 
 WEB_TOKEN_SECONDS: Final = 12 * 3_600
-"""Default lifetime of a token: one work shift."""
+"""Default lifetime of a token, about one work shift. A metrics token does not expire by default."""
 
 
 DESK_NAME_CHARACTERS: Final = 64
