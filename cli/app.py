@@ -24,7 +24,7 @@ from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
 
 KEYS: Final = ("machines", "extensions", "features", "product")
-"""The arguments of `Node.open` that describe an application, and are therefore the same on all its hosts."""
+"""The arguments of `Node.open` that describe an application, and are therefore the same on all of its hosts."""
 
 _FORMS: Final = (
     "name a replicated class, an extension, a list of these, "
@@ -66,7 +66,7 @@ def load_app(app: str | None, *keys: str) -> dict[str, Any]:
 
 
 def how_to_start(app: str | None) -> str:
-    """Return instructions for starting the node in the current data directory."""
+    """Return instructions for starting the node in the data directory given by -C."""
     return Launcher.find(data_directory(), app=app or "").how_to("start")
 
 

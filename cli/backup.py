@@ -101,7 +101,10 @@ def _warn_of_held_mail(remedy: str) -> None:
 
 
 def _warn_of_mail_left_out(found: dict[str, Any]) -> None:
-    """Warn about held messages that were deliberately omitted from the backup with the summary `found`."""
+    """Warn if a backup omits held messages by design. `found` is the backup's summary.
+
+    A backup without mail omits all held messages, and one with mail omits those that the application stores itself.
+    """
     count = found["rows"].get("quarantine.messages", 0)
     held = found["files"].get(HELD_MESSAGES)
     if held is None:
@@ -125,7 +128,10 @@ def _describe_missing(summary: raftcluster.backup.Summary) -> str:
 
 @contextmanager
 def _stored(file: Path) -> Iterator[Path]:
-    """Yield `file`, or a temporary copy of standard input for `-`, because a backup is verified before it is used."""
+    """Yield the path of the backup `file`.
+
+    For `-`, standard input is first copied to a temporary file, because a backup is verified before it is used.
+    """
     if str(file) != "-":
         yield file
         return

@@ -95,7 +95,10 @@ def show_joined(joined: Any, app: str | None = None) -> None:
 
 
 def _reports_existing(name: str, cluster: str | None = None, mail: bool | None = None) -> bool:
-    """If the data directory already has this node, report that and return True. Without --node, any name matches."""
+    """If the data directory already contains the requested node, print "no change" and return True.
+
+    Without --node, a node of any name matches.
+    """
     is_named = click.get_current_context().get_parameter_source("node_name") != click.core.ParameterSource.DEFAULT
     if found := raftcluster.existing_node(data_directory(), name if is_named else None, cluster, mail=mail):
         output.no_change(found, f"{data_directory()} has the node {found['node']} of cluster {found['cluster']}")
@@ -243,9 +246,10 @@ def transfer(node: str | None, reason: str) -> None:
 
 
 def _alarm_texts(status: NodeStatus) -> dict[str, str]:
-    """Return the messages of all members' alarms, plus local alarms that are too new to be among them.
+    """Return the alarm messages of all members by title, plus local alarms that the cluster does not list yet.
 
-    If the next step addresses a different cause, the alarms' own remedies are omitted so as not to compete with it.
+    If the status recommends a `next_step` that has a command or concerns a different problem, the remedies of the
+    members' alarms are omitted, so that the operator does not get conflicting advice.
     """
     alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
     codes = {each.code for each in alarms}

@@ -315,7 +315,7 @@ def terminal_progress() -> Callable[[str], None]:
 
 
 def confirmed(name: str | None) -> str:
-    """Return the cluster's name, which confirms an irreversible command. If `name` is None, prompt for it."""
+    """Return the cluster name that the user gave to confirm an irreversible command, prompting if `name` is None."""
     return name if name is not None else str(click.prompt("This cannot be undone. The cluster's name", err=True))
 
 

@@ -202,7 +202,11 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
 
 
 def _parse(text: str, name: str) -> Any:
-    """Parse `text` as JSON, or return it unchanged if it does not look like JSON. Malformed JSON raises `Rejected`."""
+    """Parse `text` as JSON, or return it unchanged if it is plain text.
+
+    Raises `Rejected` if it is invalid JSON, but starts like a JSON object or list, or comes from a file whose `name`
+    ends in `.json`. Also raises it if a number is too long or the nesting too deep.
+    """
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:

@@ -219,7 +219,7 @@ def _show_checked(checked: raftcluster.Checked) -> None:
 
 
 def _show_remarks(remarks: Mapping[str, Sequence[str]], candidates: Iterable[Any]) -> None:
-    """Print the providers' remarks, and any conflicts between them, to standard error."""
+    """Print the providers' remarks, and any conflicting information about the candidates, to standard error."""
     conflicts = {each.name: each.conflicts for each in candidates}
     for name, texts in [*remarks.items(), *conflicts.items()]:
         for text in texts:
@@ -227,7 +227,7 @@ def _show_remarks(remarks: Mapping[str, Sequence[str]], candidates: Iterable[Any
 
 
 def _is_confirmed(found: raftcluster.Survey) -> bool:
-    """Ask whether to use all discovered hosts. Without a terminal, decline."""
+    """Ask the user whether to use the discovered hosts. Without a terminal, decline unless there are none to use."""
     if not output.is_json():
         _show_survey(found)
     if not found.wanted:

@@ -223,7 +223,10 @@ def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str
 
 
 def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored") -> None:
-    """Print the results of one or more changes, and fail if a running host did not write a file."""
+    """Print the results of one or more changes.
+
+    Exits with an error if a running host did not write a file, or if no host has a folder to write it to.
+    """
     changes = result if isinstance(result, list) else [result]
 
     def show(_: object) -> None:

@@ -46,9 +46,9 @@ This keeps each call far below its timeout, and lets the scan stop soon after th
 _EXPORT_LINES = 1_000
 """Number of lines that `export` writes per chunk."""
 _LIST_SHARE = 1 / 3
-"""Fraction of the time that `list` spends fetching pages, so that most checks find the node idle."""
+"""Fraction of its time that `list` spends fetching pages. It pauses otherwise, to leave the node free for checks."""
 _LONGEST_REST_SECONDS = 0.15
-"""Maximum pause between two pages."""
+"""Maximum time that `list` pauses between two pages."""
 
 selection_options = options(
     click.option("--client", type=to_client, metavar="TEXT", help="Address or network, as in 192.0.2.0/24."),

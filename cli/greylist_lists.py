@@ -132,7 +132,7 @@ def remove(effect: str, kind: str, pattern: str, reason: str, if_needed: bool) -
 def _change_needed(change: Callable[[list[str]], int], needed: Callable[[], list[str]]) -> int | None:
     """Apply `change` to the patterns that `needed` returns, and return the new revision.
 
-    Returns None if no pattern needs changing, possibly because another host got there first.
+    Returns None if no pattern needs changing, possibly because another host made the same change first.
     """
     patterns = needed()
     while patterns:
@@ -219,7 +219,10 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
 
 
 def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
-    """Poll the files, and load each changed one once it has been stable for a second, to avoid partial reads."""
+    """Poll the files forever, and call `load` for each one that changes.
+
+    A file is loaded only after it has been unchanged for a second, to avoid reading it half-written.
+    """
     seen = dict(imported)
     errors: dict[Path, str] = {}
     while True:

@@ -44,7 +44,10 @@ def _checked_address(ctx: click.Context, param: click.Parameter, value: str) -> 
 
 
 def installation_options(command: F) -> F:
-    """Add the installation options to a command. It receives them as `way`, replacing `how` from `host_options`."""
+    """Add the installation options to a command.
+
+    The command receives a `Way` as its argument `way`, instead of the argument `how` that `host_options` passes.
+    """
 
     @wraps(command)
     def collected(
@@ -93,7 +96,10 @@ def installation_options(command: F) -> F:
 
 
 def _accept(accepted: Sequence[str], host: str, keys: Sequence[raftcluster.HostKey]) -> list[raftcluster.HostKey]:
-    """Return the keys whose fingerprints are in `accepted`. If none were given, ask the user at a terminal."""
+    """Print a host's key fingerprints, and return the keys to trust: those whose fingerprints are in `accepted`.
+
+    If `accepted` is empty and standard input is a terminal, ask the user instead.
+    """
     for each in keys:
         progress(f"{output.text(host)} has the {each.kind} key {each.fingerprint}")
     if accepted or not sys.stdin.isatty():
@@ -123,8 +129,8 @@ def push(
     Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. If a node is
     running on this host, the hosts also join its cluster.
 
-    Completed steps are skipped. A failed installation is undone, unless the host has already become a member. The exit
-    code is 17 if a step fails on a host.
+    Completed steps are skipped. If the first installation on a host fails before the host is ready to join, it is
+    undone. The exit code is 17 if a step fails on a host.
     """
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")

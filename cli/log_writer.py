@@ -46,7 +46,7 @@ class LogWriter(logging.Handler):
             self.handleError(record)
 
     def close(self) -> None:
-        """Flush the queued lines and stop the thread. Idempotent."""
+        """Flush the queued lines and stop the thread, waiting at most `DISK_HANG_SECONDS`. Idempotent."""
         self._lines.put(None)
         self._thread.join(limits.DISK_HANG_SECONDS)
         super().close()

@@ -23,7 +23,7 @@ def to_host(given: str) -> str:
 def to_mailbox(given: str) -> str:
     """Extract the address from `Name <address>` or `from=<address>,`. Other input is returned unchanged.
 
-    `-` means the null sender, because that is how our tables print it.
+    As an exception, `-` becomes `<>`, because the CLI prints the null sender as `-`.
     """
     found = re.fullmatch(r"[^<>]*<([^<>]*)>,?", given.strip())
     return "<>" if given == "-" else (found[1] or "<>") if found else given

@@ -17,9 +17,10 @@ from raftcluster.status import NextStep
 
 @contextmanager
 def explaining_errors(timeout: float = math.inf) -> Iterator[None]:
-    """Diagnose an error raised in the block, set the next step as its remedy, and save the step for `explained_step`.
+    """Diagnose a `RaftclusterError` raised in the block, and re-raise it with advice on what to do next.
 
-    The block should make one request. `timeout` is that request's timeout, if the user specified one.
+    The advice becomes the error's remedy, and is also saved for `explained_step`. The block should make one request.
+    `timeout` is that request's timeout, if the user specified one.
     """
     began = time.monotonic()
     try:
@@ -36,6 +37,6 @@ def explaining_errors(timeout: float = math.inf) -> Iterator[None]:
 
 
 def explained_step() -> NextStep:
-    """Return the next step for the error that `explaining_errors` last re-raised."""
+    """Return the advice (a `NextStep`) for the error that `explaining_errors` last re-raised."""
     step: NextStep = click.get_current_context().meta[ERROR_KEYS]["next_step"]
     return step

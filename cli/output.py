@@ -66,9 +66,10 @@ def result(value: T, show: str | Callable[[T], None]) -> None:
 
 
 def raw(data: bytes) -> None:
-    """Write all of `data` to standard output, retrying partial writes. Raises `Refusal` if writing fails.
+    """Write all of `data` to standard output, retrying partial writes.
 
-    On a terminal, the data is printed as text, with control characters escaped.
+    On a terminal, the data is printed as text, with control characters escaped. Otherwise, a write error raises
+    `Refusal`, except that `BrokenPipeError` propagates.
     """
     if sys.stdout.isatty():
         echo(data, nl=False)
@@ -99,7 +100,7 @@ def no_change(value: Mapping[str, Any], why: str) -> None:
 
 
 def as_json(value: Any) -> None:
-    """Print `value` as one line of JSON. Bytes become hexadecimal, and text that is not UTF-8 is escaped."""
+    """Print `value` as one line of JSON. Bytes become hexadecimal, and non-ASCII characters are escaped."""
     echo(one_line(value))
 
 
@@ -111,7 +112,8 @@ def one_line(value: Any) -> str:
 def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable[Sequence[Cell]] = ()) -> None:
     """Print a table, with numeric columns right-aligned.
 
-    The rows in `more` are appended only if `rows` has more than `_STYLED_ROWS` entries.
+    `more` streams additional rows for a long table, which do not affect the column widths. It is ignored unless `rows`
+    has more than `_STYLED_ROWS` entries.
     """
     cells = [[text(cell) for cell in row] for row in rows]
     right = [bool(rows) and all(type(row[n]) in (int, float) for row in rows) for n in range(len(columns))]
@@ -160,7 +162,10 @@ def facts(values: Mapping[str, Cell]) -> None:
 
 
 def document(value: Mapping[str, Any]) -> None:
-    """Print simple values first, then a block for each record and a table for each list of records."""
+    """Print a nested mapping: first its simple values, as name-value pairs.
+
+    Each inner mapping follows as a block of its own, and each list of mappings as a table.
+    """
     nested = {name: each for name, each in value.items() if isinstance(each, Mapping) or _is_records(each)}
     facts({name: each for name, each in value.items() if name not in nested})
     for name, each in nested.items():

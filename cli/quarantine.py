@@ -60,7 +60,10 @@ def show(id: str, headers: bool) -> None:
 
 
 def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
-    """Add the state of each host's copy to a message record. `intact` requires an intact record and an intact copy."""
+    """Add the state of each host's copy to a message record, if the node can report it.
+
+    The record's `intact` field then also takes the copies into account (see `is_intact`).
+    """
     try:
         copies = control().quarantine.copies(found["id"])
     except NodeTooOld:
@@ -144,7 +147,10 @@ def release(
 
 
 def _warn_of_malware(id: str) -> None:
-    """Warn if a filter marked the message as malware. A prompt would block existing scripts that run at a terminal."""
+    """Warn if a filter marked the message as malware.
+
+    We do not ask for confirmation, because a prompt would block existing scripts that run at a terminal.
+    """
     try:
         if not control().quarantine.is_malware(id):
             return

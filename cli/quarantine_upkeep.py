@@ -151,7 +151,10 @@ def _outcome_line(outcome: Mapping[str, Any]) -> str:
 
 
 def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the messages that match `terms`. If an address matches none, explain why `list` may still show some."""
+    """Return the messages that match `terms`.
+
+    If a search by address finds nothing, print a hint that only the envelope is searched here, unlike in `list`.
+    """
     if not terms:
         return []
     found = list(pages(partial(control().quarantine.select, **terms), "messages"))

@@ -112,7 +112,7 @@ def logs(
 def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
     """Yield this node's mail log directly from its files, so that the node need not be running.
 
-    Users who cannot read the files, such as members of the change group, get it from the node instead.
+    Users who cannot read the files, such as members of the `--change-group`, get the log from the node instead.
     """
     try:
         log = raftcluster.read_logs(data_directory(), since, follow=follow)
@@ -126,7 +126,10 @@ def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
 
 
 def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Iterator[Mapping[str, Any]]:
-    """Pass `batches` through, printing their notices and tracking unresponsive members in `silent`."""
+    """Yield `batches` unchanged, printing a notice whenever a member stops or resumes answering.
+
+    The set `silent` is kept up to date with the members that are not answering.
+    """
     for batch in batches:
         for node, reason in batch["notices"]:
             silent.add(node) if reason else silent.discard(node)

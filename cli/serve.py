@@ -30,7 +30,7 @@ _SECTIONS = {
     "Access for other users and programs": "--workers --workers-group --read-group --change-group",
     "Forming from a roster": "--name --peers --observers --secret-file --node --marks --no-mail",
 }
-"""The options under each heading of the help. All others are listed after these sections."""
+"""The options listed under each heading of `--help`. The remaining options follow under "Other options"."""
 _DETAILS = """\
 An option overrides its variable, and an empty variable counts as unset. The variable of a flag takes yes or no. A
 misspelt variable raises the alarm `variables`.
@@ -81,7 +81,10 @@ class _Serve(click.Command):
 
 @contextmanager
 def _noting_failure(ctx: click.Context) -> Iterator[None]:
-    """Record why startup failed, for `status`. Also covers errors before a `Service` exists, such as a bad variable."""
+    """Record an error raised in the block, so that `raftcluster status` can show why the node failed to start.
+
+    This also covers errors that occur before a `Service` exists, such as an invalid environment variable.
+    """
     try:
         yield
     except click.exceptions.Exit:  # raised by --help
@@ -100,7 +103,10 @@ def _noting_failure(ctx: click.Context) -> Iterator[None]:
 
 
 def _is_mistyped_command(error: click.UsageError) -> bool:
-    """Return whether the error is just a mistyped command line, which says nothing about the next start."""
+    """Return whether a usage error comes from a manually typed command, rather than from the service or a variable.
+
+    Such an error is not worth recording, because it does not suggest that the next start will fail.
+    """
     is_service = "NOTIFY_SOCKET" in os.environ or "RAFTCLUSTER_OPTIONS" in os.environ
     option = error.param if isinstance(error, click.BadParameter) else None
     is_from_variable = option is not None and str(option.envvar) in os.environ
@@ -287,7 +293,7 @@ def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
 
 
 def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) -> None:
-    """Log any mistakes in the environment variables, and add an extension to `settings` that raises an alarm."""
+    """Log any mistakes in the environment variables, and add an extension to `settings` to raise them as an alarm."""
     # Imported late: extensions load parts of a node, which would slow down the other commands.
     from raftcluster.cli.variables import VariablesAlarm, find_mistakes
 

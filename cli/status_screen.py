@@ -50,7 +50,10 @@ def listed_members(status: NodeStatus) -> list[MemberRow]:
 
 
 def observers_line(status: NodeStatus) -> str:
-    """Return a one-line summary of the observers, or "" if there are none. An alarm names those that are down."""
+    """Return how many observers are connected, as in "2 of 3 linked", or "" if there are no observers.
+
+    Observers that are down are not named here, because an alarm already names them.
+    """
     rows = [row for row in status["members"] if row["role"] == "observer"]
     if not rows:
         return ""
@@ -59,7 +62,10 @@ def observers_line(status: NodeStatus) -> str:
 
 
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
-    """Return the screen's lines, most urgent first. Rates are relative to `before`, the status from `seconds` ago."""
+    """Return the lines of the status screen, starting with the alarms.
+
+    Rates are measured since `before`, the status from `seconds` ago.
+    """
     health = raftcluster.NodeHealth.from_status(status)
     lines = [f"{each.level.upper()} {each}" for each in health.alarms] or [f"OK {health.summary}"]
     table = [("member", "role", "link", "trails by")]

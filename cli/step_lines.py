@@ -1,4 +1,4 @@
-"""Formatting of the next step as numbered lines, with the same content as `next_step` in `status --json`."""
+"""Text formatting of the advice that `status --json` reports as `next_step`: a cause and numbered alternatives."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _INDENT = " " * 7
 
 
 def step_lines(step: NextStep) -> list[str]:
-    """Format a step as lines, followed by an empty line."""
+    """Format a `NextStep` as its cause and its numbered alternatives, followed by an empty line."""
     lines = [f"cause  {step['cause']}"]
     for number, alternative in enumerate(step.get("alternatives") or _alternatives_of_0_4(step), 1):
         first, *others = _alternative_lines(alternative)
@@ -40,7 +40,7 @@ def _condition_texts(conditions: Sequence[ConditionRow]) -> list[str]:
 
 
 def _command_line(command: CommandRow) -> str:
-    """Format a command after its host's shell prompt, as the manual does, or as prose if it is not a shell command."""
+    """Format a command with its host as the prompt (`mx1# ...`), or as prose if it is not a shell command."""
     if not command["command"]:
         return f"on {command['host']}: {command['text']}"
     comment = f"  # {command['text']}" if command["text"] else ""

@@ -29,7 +29,7 @@ class VariablesAlarm(Extension):
     name = "raftcluster-variables"
 
     def __init__(self, findings: Sequence[str]) -> None:
-        """Report `findings`, the result of `find_mistakes`, in the alarm's message."""
+        """Create the extension. `findings`, the result of `find_mistakes`, become the alarm's message."""
         self.findings = findings
 
     def alarms(self) -> Mapping[str, str]:
@@ -80,7 +80,7 @@ def find_misspellings(environment: Mapping[str, str], options: Collection[str]) 
 
 
 def _is_service_link(variable: str, value: str) -> bool:
-    """Return whether Kubernetes set this variable for a service, whose name may well start with our prefix."""
+    """Return whether this looks like a variable that Kubernetes sets for a service, whose name may match our prefix."""
     return bool(_SERVICE_LINK.fullmatch(variable)) or (variable.endswith("_PORT") and value.startswith(_LINK_SCHEMES))
 
 

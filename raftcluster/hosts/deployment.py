@@ -172,9 +172,9 @@ def install(
 ) -> Pushed:
     """Install raftcluster on hosts over SSH, and join them to an existing cluster.
 
-    A failure on one host does not affect the others. Changes to the failed host are rolled back, unless it has already
-    asked to join. Calling again runs the remaining steps. May be called from any thread, and blocks until all hosts are
-    done.
+    A failure on one host does not affect the others. If a host's first installation fails before the host is ready to
+    join, that installation is rolled back. Calling again runs the remaining steps. May be called from any thread, and
+    blocks until all hosts are done.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
@@ -191,6 +191,7 @@ def install(
     Raises:
         ChecksFailed: A host cannot be queried over SSH.
         Refusal: The hosts are nodes of different clusters, or the wheelhouse cannot be read or built.
+        PushFailed: The member through which the hosts join fails to report the cluster's status.
         RaftclusterError: The hosts cannot be selected, for one of the reasons listed under `browse`.
     """
     return _install(wanted, way, check=check, join=join, observers=observers)
@@ -210,13 +211,14 @@ def setup(
 
     Runs the preflight checks, installs raftcluster, joins all hosts, and waits (with a timeout) until each is a voter
     or an observer. The first host that is not an observer creates the cluster, unless this host or one of the others is
-    already a member of one. A new cluster of two voters gets the greylist setting `on_unavailable=local`. Calling again
-    runs the remaining steps. May be called from any thread.
+    already a member of one. A new mail cluster of two voters gets the greylist setting `on_unavailable=local`. Calling
+    again runs the remaining steps. May be called from any thread.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
         way: How to log in, and what to install where. The default is `Way()`.
-        cluster: The name of the new cluster. Required only if a cluster is created.
+        cluster: The name of the new cluster. Required only if a cluster is created. A missing name is reported in
+            `Pushed.error`, as a failure of the host that would create the cluster.
         lab: If true, the new cluster is created with `init --lab`.
         mail: If false, the new cluster is created without mail. An existing cluster is not changed.
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
@@ -227,7 +229,7 @@ def setup(
         `Pushed.report` contains the remedies.
 
     Raises:
-        Refusal: A cluster has to be created, and `cluster` is empty or all hosts are observers.
+        Refusal: A cluster has to be created, but all hosts are observers.
         RaftclusterError: Any other error that `install` raises.
     """
     return _install(
@@ -289,10 +291,11 @@ def _check_nodes(hosts: Sequence[CheckedHost]) -> None:
 
 
 def uninstall(wanted: Wanted | Sequence[str], way: Way | None = None) -> Pushed:
-    """Remove everything that `setup`, `install` and `upgrade` installed on the hosts.
+    """Remove the software that `setup`, `install` and `upgrade` installed on the hosts.
 
-    This fails on a host that still has a node, so destroy the cluster or remove the member first. A host that cannot be
-    queried over SSH is skipped, and does not appear in the result.
+    The shared tables are kept, because Postfix may still read them. The removal fails on a host that still has a node,
+    so destroy the cluster or remove the member first. A host that cannot be queried over SSH is skipped, and does not
+    appear in the result.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
@@ -461,18 +464,24 @@ class _Session:
         return TargetHost(host.name, shell_of(host.candidate, self._login, self._way.password), host.facts, paths)
 
     def member(self, members: Sequence[CheckedHost]) -> MemberCommand | None:
-        """Return a command runner for the local node, or else for the first of `members`, or None."""
+        """Return a command runner for the local node, or else the first of `members`. None if neither exists."""
         return next(iter(self._commands(members).values()), None)
 
     def clones(self, members: Sequence[CheckedHost]) -> dict[str, Refusal]:
-        """Report each clone among `members` to the operator, and return the errors by host name."""
+        """Find the hosts among `members` whose data directory is a copy of another member's (see `find_clones`).
+
+        Reports each of them to the operator, and returns the errors by host name.
+        """
         errors = find_clones(members, self._here, self._commands(members), str(self._way.directory))
         for name, error in errors.items():
             self._way.say(name, f"failed: {error}")
         return errors
 
     def quarantine(self, members: Sequence[CheckedHost]) -> str:
-        """Return the `serve` options that copy the members' quarantine, or "" if the caller configured one."""
+        """Return the `serve` options that give a new voter the same quarantine as the members.
+
+        Returns "" if the caller configured a quarantine, or if there is none to inherit (see `quarantine_options`).
+        """
         if "--quarantine" in self._way.options:
             return ""
         return quarantine_options(statuses_of(self._commands(members)).values())

@@ -85,7 +85,10 @@ class Wanted:
     autodetect: bool = False
     """Whether to include the hosts that `discover` finds."""
     agree: Callable[[Survey], bool] = lambda found: True
-    """Confirmation callback. Receives all hosts before any login. If it returns false, none of them is used."""
+    """Confirmation callback, called with the hosts found before logging in to any of them.
+
+    If it returns false, none of the hosts is used.
+    """
     providers: Sequence[str] = ()
     """The sources that `autodetect` queries, as for `discover`."""
     domains: Sequence[str] = ()
@@ -136,7 +139,7 @@ def examine(
     directory: str | os.PathLike[str] = DIRECTORY,
     product: str = PRODUCT,
 ) -> Report:
-    """Run the preflight checks, which find anything that would prevent hosts from becoming nodes.
+    """Run the preflight checks, which look for problems that would prevent hosts from becoming nodes.
 
     The arguments are the same as for `browse`. Each host briefly listens on the cluster port, so that the others can
     try to connect. Changes nothing. May be called from any thread, and blocks on SSH.
@@ -170,8 +173,9 @@ def look_at(
 ) -> tuple[Checked, HostFacts | None]:
     """Inspect hosts like `browse`, and return the result together with the local host's facts.
 
-    `strict` is passed to `check`. If `include_members` is true, the local host and the cluster's members are not
-    skipped. If a `password` is given, the hosts are queried as root through sudo.
+    If `strict` is false, unresolvable names and mixed realms are reported in the result rather than raised. If
+    `include_members` is true, the local host and the cluster's members are not skipped. If a `password` is given, the
+    hosts are queried as root through sudo.
     """
     search = wanted if isinstance(wanted, Wanted) else Wanted(wanted)
     sightings = named_hosts.hosts(to_names(search.hosts))

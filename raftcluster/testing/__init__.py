@@ -24,7 +24,11 @@ if TYPE_CHECKING:
 __all__ = ["Cluster", "NotReplayed", "ReplicasDiffer"]
 
 _HOMES: Final = {"Cluster": "cluster", "NotReplayed": "replay", "ReplicasDiffer": "agreement"}
-"""The module of each lazily imported name. A replay process needs none, and so starts in a third of the time."""
+"""The module that defines each exported name.
+
+The imports are lazy because a replay process needs none of these names, and skipping them cuts its startup time to a
+third.
+"""
 
 if not TYPE_CHECKING:  # If type checkers saw `__getattr__`, they would accept any name.
 

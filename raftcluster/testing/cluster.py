@@ -52,7 +52,7 @@ LOOPBACK: Final = "127.0.0.1"
 REALM: Final = "standalone"
 LOOK_SECONDS: Final = 0.01
 JOINERS: Final = limits.JOIN_STREAMS - 1
-"""Number of nodes that join concurrently and share one certificate generation."""
+"""Maximum number of nodes that join concurrently, sharing one certificate generation."""
 SETTINGS: Final[NodeSettings] = {
     "nameservers": "none",
     "outlet": SystemLog(journal=None, syslog=None),
@@ -482,7 +482,7 @@ class Cluster:
         return all(self._can_reach(number, peer) for number, node in nodes for peer in node.mesh.links())
 
     def _is_settled(self) -> bool:
-        """Return whether the running nodes follow one leader, have applied its log, and have no membership work."""
+        """Return whether all running nodes have applied one leader's log, with no membership changes pending."""
         nodes = list(self._nodes.values())
         ids = {each.id for each in nodes}
         if not all([each.is_reconciled(ids) for each in nodes]):  # noqa: C419 - each call wakes a reconciler
@@ -492,7 +492,10 @@ class Cluster:
         return _common_leader(nodes) is not None and len(indexes) == 1
 
     def _wait_for_majority(self) -> int | None:
-        """Wait until a majority has a ready leader and return its number. Return None if there is no majority."""
+        """Wait until a majority of the voters has a leader that is ready (see `_ready_leader`), and return its number.
+
+        Returns None if no majority is running and connected.
+        """
         (leader,) = self._wait(self._poll_majority, "a majority of the nodes to have a leader")
         return leader
 

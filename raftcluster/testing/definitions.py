@@ -17,7 +17,10 @@ _CONSTRUCTORS: Final = frozenset(
     "date datetime dict float frozenset getLogger int len list max min namedtuple range set sorted str timedelta "
     "timezone tuple".split()
 )
-"""Functions that only construct a value. A constant's definition may call these and the script's record classes."""
+"""Names of functions that only construct a value.
+
+An assignment counts as a constant if it calls only these, or the script's own dataclasses and named tuples.
+"""
 
 
 def definitions(script: ast.Module, class_name: str) -> ast.Module:

@@ -57,11 +57,11 @@ class ControlledNode(Node):
         return self._runtime.call(_position)
 
     def is_reconciled(self, ids: Set[str]) -> bool:
-        """Return whether this node has no membership work left for the members `ids`.
+        """Return whether this node has no membership changes pending for the members `ids`.
 
         That is the case if each of them is a voter or an observer, no new certificate generation is in progress, and
-        this node has reported its features and holds only the active generation's keys. Otherwise, wake the reconciler
-        so that the test need not wait for its next run.
+        this node has reported its features and holds only the active generation's keys. Otherwise, also wake the
+        membership reconciler, so that the test need not wait for its next run.
         """
         view = self.query("cluster", ClusterView.read)
         voters = ids - {each.node_id for each in view.live().values() if each.role == "observer"}

@@ -48,7 +48,7 @@ class NotingTables:
         self.real = tables
         self.writes: Writes = {}
         self.has_undone = False
-        """True if some `writes` were rolled back. Their keys are then still valid, but their values may not be."""
+        """True if some writes were rolled back. `writes` then still has the right keys, but may have stale values."""
 
     def undo_writes(self, kept: int) -> None:
         real: Any = self.real
@@ -117,7 +117,7 @@ class Recording:
 
 
 class NodeRecorder:
-    """Adds one node's state machine calls to a `Recording`, for as long as the node runs. Runs on its tick thread."""
+    """A recorder that adds one running node's state machine calls to a `Recording`. Used on the node's tick thread."""
 
     def __init__(self, recording: Recording) -> None:
         self._recording = recording
@@ -137,7 +137,10 @@ class NodeRecorder:
         self._last_tables = tables
 
     def on_entry(self, index: int) -> None:
-        """Store the calls of an entry that the node finished applying. Not called if the entry stopped the node."""
+        """Store the calls of the log entry at `index`, once the node has finished applying it.
+
+        Not called if applying the entry stopped the node.
+        """
         self._note_whether_kept()
         self._recording.add(index, self._calls)
         self._calls = []

@@ -33,14 +33,15 @@ from raftcluster.testing.replayer import Deviation, ReplayAnswer, read_answer, w
 PROCESSES: Final = 4
 """Maximum number of replay processes.
 
-If a two-element set iterates in a different order in the first process, the others confirm it 7 times out of 8.
+If the first process deviates because a two-element set iterates in a different order, there is a 7 in 8 chance that one
+of the other three processes disagrees with it, which confirms the nondeterminism.
 """
 START_SECONDS: Final = 60.0
 """Time allowed for a replay process, in addition to the cluster's lifetime so far."""
 AHEAD_SECONDS: Final = ((400 * 24 + 7) * 60 + 31) * 60 + 17
 """Clock offset for the replay, chosen to change the year, month, day, weekday, hour, minute and second."""
 ZONE_MINUTES: Final = 13 * 60 + 30
-"""Time zone offset for the replay. In one of the two directions, it also changes the date."""
+"""Time zone shift for the replay. It is large enough that either adding or subtracting it changes the date."""
 
 _PROGRAM: Final = """import json, sys
 from pathlib import Path
@@ -71,9 +72,9 @@ class ReplayOutcome(NamedTuple):
     """The result of a replay."""
 
     findings: list[str]
-    """One line per command that differs between processes, describing its first such call, in log order."""
+    """One line per command whose outcome differs between processes, showing its first such call. In log order."""
     omissions: list[str]
-    """One line for each thing that could not be compared."""
+    """One line for each state machine, command or part of the log that could not be compared, with the reason."""
 
     def warn(self) -> None:
         """Issue a `NotReplayed` warning for each omission, attributed to the caller of `Cluster.check`."""
@@ -85,7 +86,7 @@ class ReplayOutcome(NamedTuple):
 
 
 class ClusterReplay:
-    """Replays the recording of one cluster."""
+    """The recording of one cluster's state machine calls, and its replay in other processes."""
 
     def __init__(self) -> None:
         self.recording = Recording()
@@ -94,7 +95,10 @@ class ClusterReplay:
         self._agreed = 0
 
     def run(self) -> ReplayOutcome:
-        """Replay the calls since the last clean replay. Starts no process unless one of them ran application code."""
+        """Replay the calls recorded since the last replay that had no findings.
+
+        Starts a process only if one of these calls ran application code that can be replayed.
+        """
         calls, is_whole = self.recording.calls()
         own = [call for call in calls[self._agreed :] if not _is_internal(call)]
         obstacles = {call.recipe.class_name: call.recipe.obstacle for call in own if call.recipe.obstacle}
@@ -111,7 +115,11 @@ class ClusterReplay:
         return outcome
 
     def _ask(self, calls: list[MachineCall], outcome: ReplayOutcome) -> list[ReplayAnswer]:
-        """Run replay processes until every deviation in the first is confirmed. Record a failure in `outcome`."""
+        """Run replay processes one at a time, and return their answers.
+
+        Stops once every deviation seen by the first process is confirmed (see `_is_confirmed`), or after `PROCESSES`
+        processes. If a process fails, adds an omission to `outcome` and stops.
+        """
         answers: list[ReplayAnswer] = []
         seconds = START_SECONDS + time.monotonic() - self._began
         with tempfile.TemporaryDirectory(prefix="raftcluster-replay-") as folder:
@@ -179,7 +187,10 @@ def _is_confirmed(position: int, answers: list[ReplayAnswer]) -> bool:
 
 
 def _judge(calls: list[MachineCall], answers: list[ReplayAnswer], outcome: ReplayOutcome) -> None:
-    """Add the first deviation of each command to `outcome`: as a finding if it is confirmed, or else as an omission."""
+    """Add the first deviating call of each command to `outcome`.
+
+    It is a finding if the replay processes disagree with each other on that call, and an omission otherwise.
+    """
     deviations = {position: each for answer in answers for position, each in answer.deviations.items()}
     findings: dict[str, str] = {}
     omissions: dict[str, str] = {}
@@ -205,7 +216,7 @@ def _object_command(call: MachineCall) -> tuple[str, Value] | None:
 
 
 def _is_internal(call: MachineCall) -> bool:
-    """Return whether `call` is an internal command that the library sends to each object, such as an announcement."""
+    """Return whether `call` is one of the library's own commands to a replicated object, such as an announcement."""
     command = _object_command(call)
     return command is not None and command[0].startswith(".")
 

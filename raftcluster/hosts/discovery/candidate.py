@@ -38,7 +38,7 @@ class Reach(StrEnum):
     UNREACHABLE = "unreachable"
     UNRESOLVED = "unresolved"
     ANOTHER = "another"
-    """The wrong host answered. Only the preflight port tests can detect this."""
+    """A host other than the intended one answered. Only the preflight port tests can detect this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +68,13 @@ class Candidate:
     Addresses from the sources come first, followed by those resolved from its names, IPv4 before IPv6.
     """
     target: str = ""
-    """The name or address at which other hosts reach this one. Also passed to ssh, unless `ssh_name` is set."""
+    """The name or address that other hosts use to reach this host. Also passed to ssh, unless `ssh_name` is set."""
     port: int = PORT
     """The cluster's port on this host."""
     state: State = State.LISTED
     """The host's state according to the sources, for example down or past member."""
     provenance: tuple[str, ...] = ()
-    """Where the host was found: one `provider: origin` string per sighting."""
+    """Where the host was found, as `provider: origin` strings. The origin is a command, file or DNS record."""
     aliases: tuple[str, ...] = ()
     """The other names of the host."""
     here: bool = False

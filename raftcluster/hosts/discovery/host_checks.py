@@ -32,7 +32,10 @@ class CheckedHost:
     failure: RaftclusterError | None = None
     realm: str | None = None
     clock_off: float | None = None
-    """Seconds by which the host's clock is ahead of the median: the smallest skew that the measurement proves."""
+    """How far the host's clock is ahead of the median clock, in seconds. Negative if it is behind.
+
+    The measurement yields a range of possible offsets, and this is the value closest to zero.
+    """
     problems: tuple[str, ...] = ()
 
     @property
@@ -70,7 +73,7 @@ class Checked:
     remarks: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Remarks by provider name."""
     mixed: MixedRealms | None = None
-    """The error for hosts in different realms, if any. Always None in a result of `browse`, which raises it."""
+    """The error to report if the hosts are in different realms. `browse` raises it instead of setting this field."""
 
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
@@ -178,7 +181,10 @@ def _distinct(hosts: Sequence[CheckedHost]) -> list[CheckedHost]:
 
 
 def _realm(facts: HostFacts | None, declared: str | None) -> str | None:
-    """Return the detected realm, or the `declared` one if the host is not enrolled or could not be queried."""
+    """Return the host's trust realm, or None if it is unknown.
+
+    The `declared` realm, if given, applies to a host that is not enrolled or whose realm could not be detected.
+    """
     detected = facts.realm if facts is not None else None
     return detected if declared is None or detected not in (None, STANDALONE) else declared
 
@@ -202,13 +208,19 @@ def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
 
 
 def _median_clock(hosts: Iterable[CheckedHost]) -> float:
-    """Return the median offset of all clocks (including the local one) from the local clock, in seconds."""
+    """Return the median offset of all clocks (including the local one) from the local clock, in seconds.
+
+    Returns 0 if fewer than two of `hosts` reported their time.
+    """
     offsets = [sum(each.facts.clock_off) / 2 for each in hosts if each.facts is not None and each.facts.clock_off]
     return median([0.0, *offsets]) if len(offsets) > 1 else 0.0
 
 
 def _clock_off(facts: HostFacts | None, clock: float) -> float | None:
-    """Return the smallest offset from `clock` that the measurement proves, or 0 if the host's clock may be right."""
+    """Return the host's clock skew relative to the reference offset `clock`, or None if it was not measured.
+
+    The measurement yields a range. The result is the value in it that is closest to zero.
+    """
     if facts is None or facts.clock_off is None:
         return None
     least, most = (each - clock for each in facts.clock_off)
@@ -216,7 +228,10 @@ def _clock_off(facts: HostFacts | None, clock: float) -> float | None:
 
 
 def _with_problems(host: CheckedHost, cluster: Mapping[str, Any] | None, product: str) -> CheckedHost:
-    """Return `host` with the problems that prevent it from joining `cluster` (a node.json), or a new cluster."""
+    """Return a copy of `host` with the problems that prevent it from joining a cluster.
+
+    `cluster` is the local node's node.json, or None if a new cluster is to be created.
+    """
     if host.facts is None:
         return host
     facts = host.facts

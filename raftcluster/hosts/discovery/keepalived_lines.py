@@ -34,7 +34,7 @@ _WORD: Final = re.compile(r'"(?:\\.|[^"\\])*"|[{}]|[^\s{}"]+')
 Read = Callable[[str], Iterable[tuple[str, str]]]
 """A function that returns (path, text) for each file matching a pattern."""
 Lines = Iterator[tuple[str, list[str]]]
-"""(file name, words) for each line. Quoted words keep their quotes."""
+"""An iterator of (file name, words) pairs, one per line. Quoted words keep their quotes."""
 
 
 class KeepalivedLines:
@@ -95,7 +95,7 @@ class KeepalivedLines:
 
 
 def _without_comments(text: str) -> Iterator[str]:
-    """Yield the lines without their comments. A line that ends in a backslash is joined with the next."""
+    """Yield the lines without their comments. A definition that ends in a backslash continues on the next line."""
     parts = []
     for line in [*text.split("\n"), ""]:
         parts.append(next(_BEFORE_COMMENT.finditer(line))[0])

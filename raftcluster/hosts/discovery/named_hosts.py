@@ -17,7 +17,7 @@ from raftcluster.internal.arguments import spell_address, split_address
 
 NAME: Final = "typed"
 HOSTS: Final = 64
-"""Maximum number of hosts per command. A cluster has at most 9 voters."""
+"""Maximum number of hosts on a command line or in one file. A cluster has at most 9 voters."""
 _USER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@+\\-]*\$?")
 _WORD: Final = re.compile(r'[^\s,"\u200b\ufeff]+')
 
@@ -56,12 +56,15 @@ def host(text: str, origin: str = "command line") -> Sighting:
 
 
 def hosts(words: Iterable[str]) -> list[Sighting]:
-    """Parse the hosts on a command line. Raises `BadHost`."""
+    """Parse the hosts on a command line. Raises `BadHost` if one is invalid, or if there are too many."""
     return _limited([host(each) for each in words])
 
 
 def hosts_in_file(text: str, origin: str) -> list[Sighting]:
-    """Parse the hosts in a file. Raises `BadHost`, naming the line."""
+    """Parse the hosts in `text`, the contents of the file named `origin`.
+
+    Raises `BadHost` if a host is invalid (the error names its line), or if there are too many.
+    """
     found = []
     for number, line in enumerate(text.splitlines(), 1):
         place = f"{origin}, line {number}"

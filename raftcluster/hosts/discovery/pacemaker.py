@@ -40,7 +40,10 @@ class Pacemaker:
     """Discovery provider that combines pacemaker and corosync output. A failed command is reported as a remark."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return the hosts of the failover cluster. Raises `Refusal` if corosync.conf is malformed."""
+        """Return the hosts of the failover cluster.
+
+        Raises `Refusal` or `MissingPrivilege` if corosync.conf is needed as a fallback, but is malformed or unreadable.
+        """
         site = inquiry.site
         remarks: list[str] = []
 
@@ -140,7 +143,10 @@ def cmap_keys(text: str) -> dict[str, str]:
 
 
 def remote_nodes(text: str) -> list[str]:
-    """Return the names of remote nodes (which do not run corosync) in the CIB's `nodes`. May raise `Refusal`."""
+    """Return the names of the remote nodes, which do not run corosync, from the XML output of `cibadmin`.
+
+    Raises `Refusal` if the XML is malformed.
+    """
     try:
         root = ElementTree.fromstring(text)
     except ElementTree.ParseError as error:

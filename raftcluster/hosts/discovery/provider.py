@@ -63,7 +63,12 @@ class Site:
         return result.out
 
     def read(self, path: str) -> str | None:
-        """Return the file's text, or None if there is no such file. Raises `MissingPrivilege`, `Refusal`."""
+        """Return the file's text, or None if there is no such file.
+
+        Raises:
+            MissingPrivilege: This user may not read the file.
+            Refusal: The file is too large, or cannot be read for another reason.
+        """
         try:
             with open_file(self.root / path.lstrip("/")) as file:
                 return to_text(read_limited(file, DISCOVERY_FILE_BYTES, "name the hosts yourself", path))

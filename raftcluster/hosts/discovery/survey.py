@@ -38,13 +38,15 @@ def survey(
     tried: bool = True,
     login: Login | None = None,
 ) -> Survey:
-    """Query the providers in `only` (by default, all installed ones) and merge their sightings after those in `typed`.
+    """Query the discovery providers, and merge their sightings with the hosts that the operator `typed`.
 
-    If `tried` is true, also connect to each host's SSH port and cluster port, without sending anything. An error from a
-    provider named in `only` is raised as a `RaftclusterError`; errors from other providers become remarks. May be
-    called from any thread, and can take several seconds.
+    `only` names the providers to query (by default, all installed ones). An error from a provider named there is raised
+    as a `RaftclusterError`; without `only`, such errors become remarks. The typed hosts come first in the result.
 
-    Callers that intend to log in pass `login`. ssh_config then applies, and determines each host's SSH port.
+    If `tried` is true, also connect to each remote host's SSH port and cluster port, without sending anything. Callers
+    that intend to log in pass `login`. ssh_config then applies, and determines each host's SSH port.
+
+    May be called from any thread, and can take several seconds.
     """
     words = [word for each in typed for word in (each.name, *each.addresses) if word]
 
@@ -64,9 +66,9 @@ def survey(
 
 
 def reach(addresses: Sequence[str], port: int, seconds: float = CONNECT_SECONDS) -> Reach:
-    """Try to connect to `port` at each of `addresses`, and return the best result.
+    """Try to connect to `port` at `addresses` until one accepts, and return the best result.
 
-    Sends nothing. Blocks for up to `seconds`.
+    Sends nothing. The attempts share a timeout of about `seconds`.
     """
     best = Reach.UNRESOLVED
     end = time.monotonic() + seconds

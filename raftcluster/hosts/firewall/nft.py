@@ -61,7 +61,7 @@ class Nft:
         self._run(["-j", "-f", "-"], json.dumps({"nftables": list(commands)}))
 
     def digest(self, but: str | None = None, *, is_terse: bool = True) -> str:
-        """Return the SHA-256 of the ruleset's `lasting_rules`, ignoring the table named `but`.
+        """Return a SHA-256 digest of the ruleset's stable part (see `lasting_rules`), ignoring the table named `but`.
 
         `is_terse=False` includes set elements, as the earliest build of 0.1 did.
         """
@@ -69,10 +69,13 @@ class Nft:
         return hashlib.sha256(json.dumps(rules, sort_keys=True).encode()).hexdigest()
 
     def prepare(self, port: int, say: Callable[[str], None]) -> dict[str, Any]:
-        """Return the "before" entry for node.json. When the node is removed, `remove_table` compares the rules with it.
+        """Check the firewall before a node is created, and return the "before" entry for its node.json.
 
-        Changes nothing. Calls `say` with a remedy for each foreign rule that blocks or may block the port. A former
-        node's table does not count as foreign, because the new node will remove it.
+        The entry holds a digest of the current ruleset, which `remove_table` compares with the rules after the node is
+        removed.
+
+        Changes nothing. Calls `say` with a remedy for each chain of another program that blocks or may block the port.
+        A former node's table is not reported, because the new node will remove it.
         """
         found = obstacles(self.ruleset(), port)
         for each in found:

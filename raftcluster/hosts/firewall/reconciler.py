@@ -47,9 +47,9 @@ ADDRESSES: Final = 16
 """Maximum number of addresses admitted for one host name."""
 
 Resolve = Callable[[str], Iterable[str]]
-"""A function that returns the addresses of a name, or nothing if it does not resolve. Must not raise."""
+"""A function that returns the addresses of a name (empty if it does not resolve). Must not raise."""
 Note = Callable[..., None]
-"""`note(event, **fields)` records an event."""
+"""A callback that records an event, called as `note(event, **fields)`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,13 +63,16 @@ class WantedRules:
     invited: Mapping[str, int] = field(default_factory=dict)
     """Seconds until each invitation expires, by invited name or address."""
     former: frozenset[str] = frozenset()
-    """Members of a destroyed or recovered cluster, which may ask for its tombstone or the recovery statement."""
+    """Hosts that were members before the cluster was destroyed or recovered.
+
+    They are admitted so that they can fetch the tombstone or the recovery statement.
+    """
     moved: frozenset[str] = frozenset()
     """New addresses of members whose address change is not committed yet."""
     listed: frozenset[str] = frozenset()
     """Hosts that may ask to join with the shared secret."""
     joined_from: Mapping[str, Iterable[str]] = field(default_factory=dict)
-    """The addresses in the invitation that each member used, by node id, as long as the cluster retains it."""
+    """The addresses listed in each member's invitation, by node id, for as long as the cluster keeps the invitation."""
 
 
 class FirewallReconciler(Background):
@@ -91,7 +94,10 @@ class FirewallReconciler(Background):
         *,
         nft: Nft | None = None,
     ) -> None:
-        """`look` returns the desired rules, and may raise `RaftclusterError` if the node does not know them yet."""
+        """Create a reconciler for the nftables table `table`, which protects `port`.
+
+        `look` returns the desired rules, and may raise `RaftclusterError` if the node does not know them yet.
+        """
         super().__init__("firewall", close_seconds=CLOSE_SECONDS, postpone_seconds=INTERVAL_SECONDS)
         self.table = table
         self.port = port
@@ -170,7 +176,7 @@ class FirewallReconciler(Background):
         return INTERVAL_SECONDS
 
     def _check_foreign_rules_only(self) -> None:
-        """Check other programs' rules while the membership is unknown, since they may be why the node is behind."""
+        """Check other programs' rules while the membership is unknown, since they may be keeping the node behind."""
         with self._lock:
             if self._closed.is_set() or "firewall" in self._troubles:  # Only a correct table clears that alarm.
                 return
@@ -180,7 +186,11 @@ class FirewallReconciler(Background):
                 self._fail(error)
 
     def _check_foreign_rules(self, sources: Iterable[str]) -> list[Obstacle]:
-        """Return the foreign chains that may block `sources`, and raise or clear the alarm for those that surely do."""
+        """Return the chains of other programs that may block connections from `sources`.
+
+        Raises the alarm `firewall-foreign` if any of them definitely does, and clears it otherwise. Also removes the
+        tables left behind by former nodes.
+        """
         versions = {4 if "." in each else 6 for each in sources}
         foreign = self._remove_orphans(obstacles(self._nft.ruleset(), self.port, self.table, versions))
         self.obstacles = [each for each in foreign if each.is_certain]

@@ -171,7 +171,10 @@ def flags(body: Json) -> list[str]:
 
 
 def nft_address(address: str) -> str:
-    """Return an address as the kernel compares it: canonical and without a zone. Raises `ValueError`."""
+    """Normalize an IP address for comparison with the kernel's: canonical form, without a zone.
+
+    Raises `ValueError` if `address` is not an IP address.
+    """
     return canonical(address.partition("%")[0])
 
 

@@ -27,7 +27,10 @@ class ChainVerdicts:
     """Evaluator for the chains of one table. Results are memoized, so each chain is evaluated at most once."""
 
     def __init__(self, chains: Mapping[str, list[Json]], port: int) -> None:
-        """`chains` maps each chain name to its rules, each of which is a list of statements."""
+        """Create an evaluator for connections to `port`.
+
+        `chains` maps each chain name to its rules, each of which is a list of statements.
+        """
         self._chains = chains
         self._port = port
         self._known: dict[str, set[str]] = {}
@@ -48,7 +51,7 @@ class ChainVerdicts:
         return self._known[chain]
 
     def _of_rule(self, statements: Iterable[Json]) -> set[str]:
-        """Return a rule's possible verdicts as `of` does, with "continue" if the next rule may decide."""
+        """Return a rule's possible verdicts, as for `of`, plus "continue" if evaluation may reach the next rule."""
         unmatched: set[str] = set()
         for statement in statements:
             if verdicts := self._of_statement(statement):

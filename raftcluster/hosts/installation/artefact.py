@@ -182,7 +182,10 @@ def installed_from() -> Path | None:
 
 
 def running() -> str:
-    """Return the hash of the artifact that raftcluster is running from, or "". Does not verify the wheels."""
+    """Return the hash of the artifact that raftcluster is running from, without verifying the wheels.
+
+    Returns "" if raftcluster was not installed from an artifact.
+    """
     folder = installed_from()
     return "" if folder is None else hashlib.sha256((folder / SUMS).read_bytes()).hexdigest()
 
@@ -225,7 +228,10 @@ def build(folder: Path) -> Artefact:
 
 
 def given_or_built(given: Path | None, folder: Path) -> Artefact:
-    """Return the artifact at `given`, falling back to the one we are running from, then to a new build in `folder`."""
+    """Return the artifact to install: the one at `given`, or else the one that raftcluster is running from.
+
+    If there is neither, a new one is built in `folder`.
+    """
     source = given or installed_from()
     return read(source) if source is not None else build(folder)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 TRAILS: Final = 1_000
-"""Maximum lag, in log entries, of a member that counts as caught up. Nonzero because clients keep writing."""
+"""Maximum lag, in log entries, at which a member counts as caught up. Nonzero because clients keep writing."""
 REPORT_SECONDS: Final = 30.0
 """Minimum interval between progress reports to the operator."""
 

@@ -27,11 +27,14 @@ VOTERS_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 0.5
 
 MemberCommand = Callable[..., Any]
-"""Runs `raftcluster WORDS... --json` on a member and returns the result. Raises `RaftclusterError` on failure."""
+"""A function that runs `raftcluster WORDS... --json` on a member and returns the parsed output.
+
+It raises `RaftclusterError` on failure.
+"""
 
 
 class NewCluster(NamedTuple):
-    """A cluster to create."""
+    """The parameters of a cluster that `setup` creates."""
 
     name: str
     lab: bool
@@ -63,7 +66,10 @@ def enrol(
     member: MemberCommand | None,
     new_cluster: NewCluster | None,
 ) -> None:
-    """Install raftcluster on all hosts and join them to the cluster of `member`, or else create `new_cluster`."""
+    """Install raftcluster on all hosts, and join them to the cluster of `member`.
+
+    If `member` is None and `new_cluster` is given, that cluster is created first.
+    """
     rollout.prepare(works)
     # Start stopped members first, because one of them may have to issue the invitations.
     rollout.finish([each for each in works if InstallStep.ENTER not in each.left])
@@ -83,12 +89,12 @@ def enrol(
 
 
 def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Sequence[Work]) -> list[dict[str, Any]]:
-    """Wait until every host is a connected voter or observer, or until `VOTERS_SECONDS` pass without progress.
+    """Wait until every host that has not failed is a connected voter or observer, and return the member list.
 
-    All members must also have certificates of the same generation, except observers that are not in `works`.
+    Also waits until all members have certificates of the same generation, ignoring observers that are not in `works`.
+    Gives up without an error after `VOTERS_SECONDS` without progress.
 
-    Returns the member list as reported by `member`, or else by the first host with a node. The list is empty if neither
-    exists.
+    The list comes from `member`, or else from the first host with a node. It is empty if neither exists.
     """
     member = member or next((each.target.command for each in works if each.status), None)
     if member is None:
@@ -113,7 +119,7 @@ def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Seque
 
 
 def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Sequence[Work]) -> None:
-    """Tell the operator how a two-voter cluster behaves when one fails, and relay the status warnings."""
+    """Tell the operator how a two-voter cluster behaves if one voter fails, and relay the status warnings."""
     status = (member or next(each.target.command for each in works if each.status))("status")
     if note := status.get("two_hosts"):
         rollout.say(status["name"], f"two hosts: {note}")
@@ -122,7 +128,10 @@ def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Seq
 
 
 def _greylist_alone(rollout: Rollout, founder: Work) -> None:
-    """Set `on_unavailable=local` on a new two-host cluster. If this fails, the status keeps suggesting the setting."""
+    """Set `on_unavailable=local` on a new two-host cluster, so that each host greylists while the other is down.
+
+    A failure is only reported, and the cluster's status then keeps suggesting the setting.
+    """
     try:
         founder.target.command("greylist", "settings", "on_unavailable=local", "--reason", "a new cluster of two hosts")
     except RaftclusterError as error:

@@ -21,7 +21,7 @@ PACKAGE_FILES: Final = Path("/var/lib/dpkg/info/raftcluster.list")
 SECONDS: Final = 330.0
 """Timeout for the `uninstall` script. Longer than the script itself waits for a push in progress."""
 _PARTS: Final = {"unit": UNIT, "options": OPTIONS, "command": COMMAND, "log": LOG, "user": f"the user {USER}"}
-"""Installed items outside the prefix, keyed by their names in the `before` file."""
+"""The items that a push installs outside the prefix, keyed by their names in the file `PREFIX/before`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Software:
     prefix: Path | None = None
     """The directory in which a push installed raftcluster."""
     directory: str = ""
-    """The data directory that the push was for."""
+    """The data directory of the node for which the push installed raftcluster."""
     made: Sequence[str] = ()
     """The items that the push created, as opposed to those that already existed."""
     package: bool = False
@@ -66,7 +66,7 @@ def prefix_for(directory: str | os.PathLike[str]) -> str:
 
 
 def remove(prefix: str) -> None:
-    """Run the `uninstall` script, which acts only if the node left a marker requesting it. Requires root.
+    """Run the `uninstall` script, which acts only if a destroyed node left a marker requesting it. Requires root.
 
     Raises:
         Refusal: The script could not be started, or failed.

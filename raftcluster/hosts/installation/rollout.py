@@ -3,9 +3,9 @@
 The progress of a push is not recorded anywhere. Each push compares the hosts with the desired state and runs the
 missing steps (see `plan`), so it also completes an interrupted push.
 
-A failure on one host does not affect the others, and the changes to the failed host are rolled back: a first push
-leaves nothing behind, and a later one leaves the previous release active. Once a host has asked to join, nothing is
-rolled back, because a member may already know about it. The next push completes the join.
+A failure on one host does not affect the others. If the software cannot be installed, a first push removes its changes
+from the host, and a later one leaves the previous release active. Once a host is ready to join, nothing is rolled back,
+because a member may already know about it. The next push completes the join.
 """
 
 from __future__ import annotations
@@ -140,7 +140,10 @@ class Rollout:
         self._each(works, lambda work: self.run_steps(work, steps))
 
     def finish(self, works: Sequence[Work], entry: Callable[[Work], Enrolment] | None = None) -> None:
-        """Start and verify each node. A host that is not a node yet first runs the enrollment that `entry` returns."""
+        """Start and verify each node.
+
+        A host that still has to become a node first runs the `init` or `join` command that `entry` returns for it.
+        """
 
         def finish(work: Work) -> None:
             if InstallStep.ENTER in work.left:
@@ -189,7 +192,10 @@ class Rollout:
             list(pool.map(guarded, [each for each in works if each.error is None]))
 
     def _undo(self, work: Work) -> None:
-        """Undo this run's changes, unless the host is a node or has asked to join."""
+        """Clean up a failed host: remove a first installation, or leave the previous release active.
+
+        Does nothing if the host is a node, or if the software was completely installed before the failure.
+        """
         if work.found.node or InstallStep.ENTER in work.done or not set(work.left) & set(_PREPARATION):
             return
         try:

@@ -42,12 +42,15 @@ class InstalledState:
     """The id of the active release."""
     node: bool = False
     running: str = ""
-    """The interpreter of the running node."""
+    """The path of the running node's Python interpreter, or "" if no node is running."""
     systemd: bool = False
     foreign: str = ""
-    """A systemd unit with our unit's name that was not written by a push."""
+    """The path of our systemd unit file, if it exists but was not written by a push."""
     joining: str = ""
-    """The node id from an interrupted join. The cluster may have a member with this id, which can never run."""
+    """The node id of an interrupted join, if any.
+
+    The cluster may already have admitted a member with this id, but that member can never start.
+    """
 
     @classmethod
     def parse(cls, text: str) -> InstalledState:
@@ -69,7 +72,10 @@ class TargetHost:
     place: HostPaths
 
     def check(self, artefact: Artefact) -> str:
-        """Return the Python to install with. Raises `Refusal` or `MissingPrivilege` if installation is impossible."""
+        """Check that `artefact` can be installed on the host, and return the path of the Python to install it with.
+
+        Raises `Refusal` or `MissingPrivilege` if installation is impossible.
+        """
         if not self.facts.root:
             raise MissingPrivilege(
                 f"{self.facts.user} is not root on {self.name}, and sudo asks for a password",
@@ -132,7 +138,7 @@ class TargetHost:
         return dict(self._from_json(self._run(scripts.STATUS, release, [str(ATTEMPTS)])))
 
     def undo(self) -> None:
-        """Remove the installation. Fails if there is a node."""
+        """Remove the installation. Fails if the host still has a node."""
         self._run_as_root(["sh", "-c", self.place.files()["uninstall"], "sh"])
 
     def command(self, *words: str) -> Any:

@@ -49,7 +49,10 @@ def roll(rollout: Rollout, works: Sequence[Work]) -> None:
 
 
 def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
-    """Wait until the next node may stop. Raises `PushFailed` with the reason after `READY_SECONDS` without progress."""
+    """Wait until the cluster is healthy enough to stop the next node, and return the nodes' statuses.
+
+    Raises `PushFailed` with the reason after `READY_SECONDS` without progress.
+    """
     deadline = CatchUpDeadline(READY_SECONDS, rollout.say)
     while True:
         statuses: dict[str, dict[str, Any]] = {}
@@ -72,7 +75,7 @@ def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
 
 
 def unready(statuses: Statuses) -> str:
-    """Return the reason why the next node must not stop, or "" if it may. This has no side effects."""
+    """Return the reason why it is not yet safe to stop the next node, or "" if it is safe. Has no side effects."""
     judges = [each for each in statuses.values() if each["role"] == "leader"]
     if len(judges) != 1:
         leaders = {row["name"] for each in statuses.values() for row in each["members"] if row["id"] == each["leader"]}
@@ -104,7 +107,7 @@ def _upgrade(rollout: Rollout, work: Work, status: Mapping[str, Any]) -> None:
 
 
 def _roll_back(rollout: Rollout, work: Work) -> None:
-    """Switch the host back to its previous release and start that."""
+    """If the host was already switched to the new release, switch it back and start the previous release."""
     previous = work.found.current
     if InstallStep.SWITCH not in work.done or not previous:
         return

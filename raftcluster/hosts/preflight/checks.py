@@ -51,7 +51,7 @@ _UNREACHED: Final = {
 
 
 class Check(StrEnum):
-    """The preflight checks, in report order. Each depends on those before it."""
+    """The preflight checks, in report order. A check may be impossible to perform if an earlier one failed."""
 
     RESOLVES = "name resolves"
     SSH = "SSH reachable"
@@ -74,7 +74,7 @@ class Outcome(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
     UNKNOWN = "unknown"
-    """The check could not be performed. The reason is in its message, or appears as another failed check."""
+    """The check could not be performed or was inconclusive. Its message, or another failed check, gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +167,7 @@ def _unknown(text: str = "not checked: there is no way in") -> Finding:
 
 
 def _presented_keys(host: CheckedHost, login: Login) -> str:
-    """Return the fingerprints for the operator to compare, if the host's key is not known."""
+    """Return the host's key fingerprints for the operator to verify if its key is unknown or has changed, else ""."""
     failure = host.failure.failure if isinstance(host.failure, SshFailed) else None
     if failure not in (Failure.KEY_UNKNOWN, Failure.KEY_CHANGED):
         return ""
@@ -296,7 +296,10 @@ def _clock(facts: HostFacts, off: float | None) -> Finding:
 
 
 def _firewall(facts: HostFacts, port: int) -> list[Finding]:
-    """Return a finding for each chain that blocks the port or may do so, or a single one if no chain does."""
+    """Return a finding for each firewall chain that blocks or may block the port.
+
+    If there is no such chain, or the rules cannot be examined, return a single finding that says so.
+    """
     if "nft" not in facts.commands:
         return [_failed("there is no nft, which closes the port to other hosts", _install(facts, "nftables"))]
     if facts.ruleset is None:
@@ -352,7 +355,7 @@ def _port_hosts(
 
 
 def _any_python(facts: HostFacts | None) -> str:
-    """Return an interpreter for the port tests: a supported one, else any from 3.8, or "" if there is none."""
+    """Return the path of a Python for the port tests: preferably a supported one, else 3.8 or later, else ""."""
     pythons = facts.pythons if facts is not None else ()
     found = [each for each in pythons if each.is_supported] or [each for each in pythons if each.version >= (3, 8, 0)]
     return found[0].path if found else ""

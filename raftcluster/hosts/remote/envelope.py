@@ -24,7 +24,7 @@ class CommandEnvelope:
 
     command: Sequence[str]
     mark: str
-    """An alphanumeric marker that must not occur in any output."""
+    """An alphanumeric marker that delimits the command's output. It must not occur in any other output."""
 
     @property
     def line(self) -> str:

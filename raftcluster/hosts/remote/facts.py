@@ -53,7 +53,10 @@ class Python:
     path: str
     version: tuple[int, int, int]
     lacks: tuple[str, ...]
-    """Whichever of the modules `venv` and `ensurepip` are missing, or else `pip` if its wheel is missing."""
+    """The missing components that are needed to create a virtual environment.
+
+    Lists `venv` and `ensurepip` if they are missing, or else `pip` if its wheel is missing.
+    """
 
     @property
     def is_supported(self) -> bool:
@@ -70,7 +73,10 @@ class HostFacts:
     root: bool
     """Whether the account is root or has passwordless sudo."""
     sudo: str
-    """The state of sudo: "free" (passwordless), "password" (it asks for one or refuses), or "" (not installed)."""
+    """The account's sudo access: "free" (passwordless), or "password" (sudo asks for one or refuses).
+
+    Empty if the account is root, or if sudo is not installed.
+    """
     machine: str
     boot: str
     clock_off: tuple[float, float] | None
@@ -115,7 +121,10 @@ def query(shell: Shell, directory: str) -> HostFacts:
 
 
 def realm_of(shell: Shell) -> str:
-    """Return the host's trust realm. Raises `MissingPrivilege` if that needs root, and the same errors as `query`."""
+    """Return the host's trust realm.
+
+    Raises `MissingPrivilege` if only root can determine the realm, in addition to the errors of `query`.
+    """
     facts = _query(shell, _BEGIN + _REALM)
     if facts.realm is None:
         raise MissingPrivilege(

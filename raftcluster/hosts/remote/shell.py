@@ -49,7 +49,9 @@ class Shell(Protocol):
         A nonzero exit status is returned, not raised.
 
         Raises:
-            Unavailable: The host is unreachable, or the command timed out. The command may have run.
+            Refusal: The local process (the command itself, or ssh) cannot be started.
+            Unavailable: The host is unreachable, or the command timed out or printed too much. The command may have
+                run.
         """
         ...
 
@@ -134,7 +136,7 @@ def run(command: Sequence[str], stdin: str, seconds: float, env: Mapping[str, st
 
     Raises:
         Refusal: The command cannot be started.
-        Unavailable: The command did not finish within `seconds`.
+        Unavailable: The command did not finish within `seconds`, or printed more than `OUTPUT_BYTES` to one stream.
     """
     with _start(command, subprocess.PIPE, env) as process:
         try:

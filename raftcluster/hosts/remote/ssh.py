@@ -1,8 +1,9 @@
 """Access to other hosts through the system's `ssh`, using the user's agent, keys, Kerberos tickets and configuration.
 
-ssh runs without prompts (`BatchMode`), and refuses hosts with unknown keys (`StrictHostKeyChecking`, see `hostkeys`).
-It does not apply these options to a jump host, so we direct the jump host's prompts to a program that declines them.
-Failures are classified by matching ssh's English error messages (`LC_ALL=C`, OpenSSH 9).
+ssh runs without prompts (`BatchMode`) unless `Login.askpass` supplies a password, and refuses hosts with unknown keys
+(`StrictHostKeyChecking`, see `hostkeys`). It does not apply these options to a jump host, so we direct the jump host's
+prompts to a program that declines them. Failures are classified by matching ssh's English error messages (`LC_ALL=C`,
+OpenSSH 9).
 """
 
 from __future__ import annotations
