@@ -96,22 +96,28 @@ class ExtendedNode(Host, Protocol):
 
     @property
     def is_arbiter(self) -> bool:
-        """True for a node that only votes."""
+        """True if the node is an arbiter, which only votes."""
 
     def schemas(self) -> dict[str, int]:
-        """Return the running state machines' schemas by name. One added by a `Migration` appears once it runs."""
+        """Return the schema of each running state machine, by name.
+
+        A state machine that a `Migration` adds is included only once the migration has taken effect.
+        """
 
     def status(self) -> NodeStatus:
-        """Return the node's status. Called from a reporting hook, it contains the extensions' previous answers."""
+        """Return the node's status.
+
+        When called from a reporting hook, it does not run the hooks again, and uses their previous results instead.
+        """
 
     def overview(self) -> ClusterOverview:
-        """Return each member's status. This waits for the members, so a reporting hook must not call it."""
+        """Return the status of each member. This waits for their responses, so a reporting hook must not call it."""
 
 
 class TickHost(Host, Protocol):
-    """Direct access to the tick thread, which applies the log, for extensions that submit very many commands.
+    """Direct access to the tick thread, which applies the log, for extensions that submit commands at a high rate.
 
-    Unlike the node, it copies neither commands nor results, so neither may be modified afterward.
+    Unlike the node, this interface copies neither commands nor results, so neither may be modified afterward.
     """
 
     def is_tick_thread(self) -> bool:
@@ -121,7 +127,7 @@ class TickHost(Host, Protocol):
         """Schedule `work` on the tick thread, to run before that thread sends the commands that it has collected."""
 
     def outage(self) -> Outage | None:
-        """Return the current outage, or None while this node is hearing from a leader."""
+        """Return the current outage, or None if this node is in contact with a leader."""
 
     def has_cluster_time(self) -> bool:
         """Return True if this node has received the cluster time since it started. Call it inside a `query`.
@@ -191,7 +197,7 @@ class StreamService(NamedTuple):
 
 
 class CheckCounts(NamedTuple):
-    """Counts of checks since the node started, for an extension that answers them even if the cluster cannot."""
+    """Counts of checks since the node started, for an extension that answers checks even when the cluster cannot."""
 
     decided: int = 0
     """The number of checks that the cluster decided."""
@@ -286,10 +292,10 @@ class PagePart(NamedTuple):
 
 
 class RecordedFiles(ABC):
-    """Files that an extension keeps in its folders, each of which is recorded by a row of a replicated table.
+    """Files that an extension keeps in its folders, each of which has a record in a replicated table.
 
-    A backup made `with_mail` contains the files that its rows record. The methods run on the backup's thread, and may
-    block.
+    A backup made `with_mail` contains the files that have a record in it. The methods run on the backup's thread, and
+    may block.
     """
 
     name: str
@@ -299,7 +305,7 @@ class RecordedFiles(ABC):
 
     @abstractmethod
     def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
-        """Return the name and the SHA-256 digest of the file that this row records, or None if it records none."""
+        """Return the name and the SHA-256 digest of the file that this row refers to, or None if it refers to none."""
 
     @abstractmethod
     def copies(self, name: str) -> Iterator[BinaryIO]:
@@ -378,13 +384,13 @@ class Extension:
     them that `recorded_files` describes.
     """
     recorded_files: Sequence[RecordedFiles] = ()
-    """The kinds of the extension's files that a backup made `with_mail` contains."""
+    """The kinds of files that the extension contributes to a backup made `with_mail`."""
     audit_trails: Sequence[AuditTrail] = ()
     """The audit trails of the extension's state machines, for `Node.audit` and for events."""
     event_kinds: Sequence[EventKind] = ()
     """The event kinds that the extension's audit trails use."""
     cluster_alarms: Collection[str] = ()
-    """Codes of the extension's alarms that all members detect alike. Each is announced once, not per member."""
+    """Codes of the extension's alarms that apply to the whole cluster. Each is announced once, not once per member."""
 
     # ---- Lifecycle
 
@@ -449,7 +455,7 @@ class Extension:
         return None
 
     def check_counts(self) -> CheckCounts:
-        """Return the counts from which the node raises the alarms `degraded` and `checks-late`."""
+        """Return the counts from which the node decides whether to raise the `degraded` and `checks-late` alarms."""
         return CheckCounts()
 
     def metrics(self) -> Iterable[Metric | Histogram]:
@@ -459,12 +465,13 @@ class Extension:
     def worker_facts(self) -> Mapping[str, Value]:
         """Return facts that workers need even while the node is down. Workers find them in `Worker.about`.
 
-        Called once a second. While the hook fails, its keys are missing from `Worker.about`.
+        Called once a second. If the hook times out or raises `Unavailable`, its previous result is kept. After any
+        other error, or an invalid result, its keys are missing from `Worker.about` until it works again.
         """
         return {}
 
     def overview_answer(self) -> Mapping[str, Any]:
-        """Return the keys to add to this node's answer when a member collects an overview."""
+        """Return the keys to add to this node's response when a member collects an overview."""
         return {}
 
     def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:

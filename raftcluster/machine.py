@@ -73,11 +73,14 @@ class StateMachine(Protocol):
 
     @property
     def schema(self) -> int:
-        """The version of the table format. A node with a different one is refused; a `Migration` increases it."""
+        """The version of the table format, which a `Migration` increases.
+
+        A node whose state machine has a different schema is refused.
+        """
 
     @property
     def tables(self) -> Sequence[str]:
-        """The names of the tables. The table `counts` of `limits` is the LMDB database `limits.counts`."""
+        """The names of the tables. For example, table `counts` of `limits` is the LMDB database `limits.counts`."""
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
         """Apply one command.

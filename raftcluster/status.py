@@ -66,14 +66,14 @@ class AlarmRow(TypedDict):
 
 
 class ConditionRow(TypedDict):
-    """Something that the operator must find out or decide before choosing an alternative."""
+    """A condition of an `AlternativeRow`: something that the operator must find out or decide before choosing it."""
 
     code: ConditionCode
     host: str
     """The host that the condition is about, or empty if there is none."""
     text: str
     members: NotRequired[list[str]]
-    """Members that the condition excludes: it is about other hosts. Only for `later-host` and `no-later-host`."""
+    """Members to which the condition does not apply. Present only for `later-host` and `no-later-host`."""
 
 
 class CommandRow(TypedDict):
@@ -88,7 +88,7 @@ class CommandRow(TypedDict):
 
 
 class LossRow(TypedDict):
-    """The data that an alternative permanently discards."""
+    """The data that is permanently lost if the operator chooses a particular `AlternativeRow`."""
 
     hosts: list[str]
     """The hosts that have the only copies of the data that is lost."""
@@ -107,7 +107,7 @@ class NextStep(TypedDict):
     """What an operator should do next."""
 
     code: NotRequired[str]
-    """The kind of cause. A release 0.4 node provides neither this key nor `alternatives`."""
+    """A code for the kind of cause. A release 0.4 node provides neither this key nor `alternatives`."""
     cause: str
     """A description of what is wrong."""
     alternatives: NotRequired[list[AlternativeRow]]
@@ -181,7 +181,7 @@ class ReplicaStatus(TypedDict):
 
 
 class AlarmStatus(TypedDict):
-    """The alarms, and the measurements behind some of them."""
+    """A node's alarms, and the measurements on which some of them are based."""
 
     alarms: dict[str, str]
     """The text of each alarm that this node has detected, by code."""
@@ -192,9 +192,9 @@ class AlarmStatus(TypedDict):
     state_age: NotRequired[float | None]
     """Seconds since the node was last known to be up to date, or None if it has not been since it started."""
     disk_free_bytes: int | None
-    """Free space available to the data directory, or None if it could not be read."""
+    """Free space available to the data directory at the last successful reading, or None if none has succeeded."""
     certificate_days: NotRequired[float]
-    """Days until the first of the members' certificates expires."""
+    """Days until the earliest expiry among the members' certificates."""
 
 
 class MailLogStatus(TypedDict):
@@ -231,7 +231,7 @@ class FilesStatus(TypedDict):
 
 
 class QuarantineStatus(TypedDict):
-    """This host's quarantine: where mail is received and released, its size and limit, and the state of its copies."""
+    """The state of this host's quarantine: its receive and release addresses, size, limit and message copies."""
 
     address: str
     release: str
@@ -248,9 +248,10 @@ class QuarantineStatus(TypedDict):
 
 
 class OptionalStatus(TypedDict, total=False):
-    """The keys that only some nodes have: those of the firewall, the mail features, and a `Service`'s sockets.
+    """Status keys that only some nodes have: those of the firewall, the mail features, and a `Service`'s sockets.
 
-    `policy` and `workers` have a counter for each kind of occurrence so far. An extension may add its own keys.
+    `policy` and `workers` contain a counter for each kind of event that has occurred so far. An extension may add its
+    own keys.
     """
 
     firewall: dict[str, Value]
@@ -262,7 +263,7 @@ class OptionalStatus(TypedDict, total=False):
     quarantine: QuarantineStatus
     """State of the held mail, if the node keeps any."""
     unready: str
-    """Why a part of the node, such as the quarantine, makes `/ready` fail. Absent if no part does."""
+    """The reason why a component, such as the quarantine, is making `/ready` fail. Absent if none is."""
     forming: str
     """What cluster formation is waiting for, or empty once it is complete. Present only with a roster."""
     policy: dict[str, Value]
@@ -314,7 +315,7 @@ class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
 
 
 class Rates(TypedDict):
-    """Per-second counts for the most recent complete seconds, oldest first."""
+    """Checks and deferrals per second for the most recent complete seconds, oldest first."""
 
     checks: list[int]
     deferrals: list[int]
@@ -334,7 +335,7 @@ class Deferral(TypedDict):
 
 
 class WaitingRow(Deferral):
-    """The latest attempt of a message that has not passed yet."""
+    """The latest delivery attempt of a message that has not passed greylisting yet."""
 
     node: str
 
@@ -365,9 +366,12 @@ class ClusterOverview(TypedDict):
     held_messages: NotRequired[int]
     """The number of messages in the quarantine, including those that were released and have not expired."""
     waiting: NotRequired[list[WaitingRow] | None]
-    """Deferred senders that have yet to retry. None with the `privacy` setting, and absent without mail."""
+    """Deferred senders that have yet to retry.
+
+    None if the `privacy` setting is on, and absent in a cluster without mail.
+    """
     waiting_seconds: NotRequired[float]
-    """Number of past seconds for which `waiting` covers all attempts."""
+    """How far back, in seconds, `waiting` is complete."""
     alarms: NotRequired[list[AlarmRow]]
     """The alarms of all members. Only the web server adds this key."""
 

@@ -256,7 +256,10 @@ class Config:
         return self._members is None or name in self._members().values()
 
     def _compared(self, conditions: Sequence[Sequence[Value]]) -> list[list[Value]]:
-        """Return the conditions to propose. A large value is compared here and replaced by a revision check."""
+        """Validate the conditions, and return them in the form in which they are proposed.
+
+        A large expected value is compared here, and its condition is replaced by one on the key's revision.
+        """
         compared: list[list[Value]] = []
         for condition in conditions:
             match condition:

@@ -1,8 +1,8 @@
 """Content-addressed storage for values too large for a command, keyed by the SHA-256 of their packed bytes.
 
 A large value is uploaded in parts, each by an idempotent command. It becomes visible with the change that sets a key to
-it, and is kept as long as any version of a key refers to it, including versions in the history. An unreferenced value
-is removed `CONFIG_UPLOAD_SECONDS` of cluster time after its last part arrived.
+it, and is kept as long as any version of a key refers to it, including versions in the history. An upload that is never
+assigned to a key is removed `CONFIG_UPLOAD_SECONDS` of cluster time after its last part arrived.
 
 A whole part would saturate a slow link for too long, so a part may itself arrive in pieces, each of which extends its
 row.
@@ -35,7 +35,7 @@ from raftcluster.machine import ReadTables, Tables
 CONFIG_UPLOAD_BYTES: Final = 64 * MIB
 """Maximum total size of the uploaded values that no key refers to yet."""
 CONFIG_UPLOAD_SECONDS: Final = 600.0
-"""Cluster time after which an uploaded value that no key refers to is removed."""
+"""How long, in cluster time, an upload that no key refers to is kept after its last part arrived."""
 
 assert limits.TRANSACTION_BYTES < CONFIG_UPLOAD_BYTES, "The values of the largest transaction can be uploaded."
 
@@ -156,7 +156,7 @@ def remove_reference(tables: Tables, digest: bytes) -> None:
 
 
 def sweep(tables: Tables, time: int) -> None:
-    """Remove expired uploads."""
+    """Remove up to `SWEEP` expired uploads."""
     for key, _ in tables.scan(UPLOADS, stop=NUMBER.pack(time + 1), limit=SWEEP):
         digest = key[NUMBER.size :]
         blob = read_blob(tables, digest)

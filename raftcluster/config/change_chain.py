@@ -42,7 +42,7 @@ class ProofPosition(NamedTuple):
     digest: bytes | None = None
     """The digest of the last verified change, or None before the first."""
     key: bytes = b""
-    """Once all changes are verified: the scan position in the `history` and `values` tables."""
+    """The scan position in the `history` and `values` tables, which are checked after all changes."""
     done: bool = False
     bad: int | None = None
     """The first revision found to be altered, if any."""
@@ -53,7 +53,7 @@ class Proof(NamedTuple):
     """The result of verifying the hash chain of the configuration's history."""
 
     first: int
-    """The oldest revision still listed, at which the chain starts."""
+    """The oldest revision whose change is still retained. The chain starts there."""
     last: int
     digest: str
     """The hex digest of the newest change. It is the same on every node that has applied that change."""

@@ -16,7 +16,10 @@ from raftcluster.internal.host import Host
 
 KEYS: Final = 50  # keys read per step; each takes up to a millisecond on the tick thread
 ACCESS_LINKS: Final = "help-desk/links/"
-"""Prefix of keys that grant access rather than hold settings. A rollback changes them only if given a prefix."""
+"""Prefix of the keys that hold help desk links, which grant access and are not settings.
+
+A rollback without a prefix leaves them unchanged.
+"""
 ROWS: Final = 100  # rows verified per step
 
 

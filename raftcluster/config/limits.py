@@ -1,4 +1,4 @@
-"""Limits of the configuration that several modules share. Times are in seconds and sizes in bytes."""
+"""Configuration limits that several modules share. Sizes are in bytes."""
 
 from __future__ import annotations
 
@@ -16,9 +16,12 @@ CONFIG_INLINE_BYTES: Final = 64 * KIB
 CONFIG_PART_BYTES: Final = 128 * KIB
 """Size of the parts in which a large value is uploaded."""
 CONFIG_PAGE_BYTES: Final = 1 * MIB
-"""Size at which a page of a read ends. The revision whose values reach it is included."""
+"""Size limit for one page of a read. The revision whose values cross the limit is included in full."""
 TRANSACTION_KEYS: Final = 1_000
-"""Maximum number of keys that a transaction may change. Excluding uploaded values, they fit in an operation."""
+"""Maximum number of keys that a transaction may change.
+
+That many changes fit in one operation, not counting the values that are uploaded separately.
+"""
 TRANSACTION_BYTES: Final = 4 * MIB
 """Maximum total size of the uploaded values that one transaction sets."""
 TRANSACTION_ITEMS: Final = 2 * CONFIG_VALUE_ITEMS

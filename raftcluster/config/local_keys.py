@@ -46,8 +46,8 @@ class LocalConfig:
     def guard(self, prefix: str, check: Check, changed: Callable[[], None]) -> None:
         """Register callbacks that validate and observe changes to the keys below `prefix`.
 
-        Before each change, `check` is called with all values below the prefix, and can veto the change by raising
-        `Rejected`. After the change, `changed` is called on the same thread.
+        Before each change, `check` is called with the values below the prefix as they would be afterward, and can veto
+        the change by raising `Rejected`. After the change, `changed` is called on the same thread.
         """
         self._guards.append((prefix, check, changed))
 

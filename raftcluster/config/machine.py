@@ -68,11 +68,11 @@ from raftcluster.internal.machine_parts import NUMBER, STATE, check_counter, che
 from raftcluster.machine import ReadTables, Tables
 
 CONFIG_CHANGES: Final = 100_000
-"""Maximum number of key changes listed in the `changes` table, in revision order, each with a digest."""
+"""Maximum number of key changes retained in the `changes` table, which lists them by revision with their digests."""
 CONFIG_REPORTS: Final = 128
 """Maximum number of progress reports kept, several times the number of members. The oldest is evicted."""
 HISTORY_BYTES: Final = 16 * MIB
-"""Maximum total size of a key's retained versions, which bounds what is read between two log entries."""
+"""Maximum total size of a key's retained versions. It bounds how long reading them can delay the next log entry."""
 
 assert limits.CONFIG_VALUE_BYTES < HISTORY_BYTES, "The history of a key holds the largest value."
 assert limits.TRANSACTION_KEYS < CONFIG_CHANGES, "The list of changes holds the largest transaction."
@@ -96,9 +96,9 @@ LAST: Final = b"revision"
 HEAD: Final = b"head"
 """In `state`: the digest of the newest change."""
 DROPPED: Final = b"dropped"
-"""In `state`: the newest revision that is no longer listed."""
+"""In `state`: the newest revision that was dropped from `changes`."""
 LISTED: Final = b"listed"
-"""In `state`: the number of changed keys that are listed."""
+"""In `state`: the number of key changes that are retained in `changes`."""
 FORGOTTEN: Final = b"forgotten"
 """In `state`: the greatest revision that was dropped from a history or from `changes`."""
 NO_DIGEST: Final = bytes(blobs.DIGEST_BYTES)
@@ -256,7 +256,11 @@ def read_reports(tables: ReadTables) -> list[ApplyReport]:
 
 
 def read_effective(tables: ReadTables, prefix: str, node: str) -> dict[str, tuple[str, int]]:
-    """Map each key with `prefix` to the stored key (itself or an override) in effect on `node`, and its revision."""
+    """Return the keys with `prefix` that are in effect on `node`.
+
+    Each maps to the stored key that supplies its value (the key itself or the node's override), and to the revision of
+    that stored key.
+    """
     found: dict[str, tuple[str, int]] = {}
     for start in (prefix, override(node, prefix)):
         for key, row in read_values(tables, start):
@@ -371,7 +375,7 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
 def read_revision_at(tables: ReadTables, time: int) -> int:
     """Return the revision that was current at the cluster time `time`, given in milliseconds.
 
-    Raises `Forgotten` if that revision is no longer listed.
+    Raises `Forgotten` if that revision was dropped from `changes`.
     """
 
     def time_of(revision: int) -> int:

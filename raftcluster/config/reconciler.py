@@ -56,7 +56,10 @@ ReadChanged = Callable[[str, Versions | None], PrefixValues]
 
 
 def read_changed(host: Host, prefix: str, known: Versions | None, is_visible: KeyFilter = any_key) -> PrefixValues:
-    """Return the values below `prefix` in effect on this node. They are omitted if their versions equal `known`."""
+    """Return the values below `prefix` that are in effect on this node, along with their versions.
+
+    If the versions equal `known`, the values are omitted.
+    """
 
     def read(tables: ReadTables, now: int) -> PrefixValues:
         effective = {key: at for key, at in read_effective(tables, prefix, host.name).items() if is_visible(key)}
@@ -147,7 +150,7 @@ class ConfigReconciler(Background):
         self._wake.set()
 
     def report_for_workers(self, progress: Callable[[], tuple[int, str]]) -> None:
-        """Report the revision and problem that `progress` returns, unless this process has its own callbacks."""
+        """Report the workers' revision and problem, as returned by `progress`, unless this process has callbacks."""
         self._progress_of_workers = progress
         self.start()
         self._wake.set()

@@ -28,9 +28,9 @@ NEW_NAME_REMEDY: Final = (
     "otherwise correct or delete the value"
 )
 CONFIRM_SECONDS: Final = 2.0
-"""How long a process whose type seems older than the cluster's waits for a quorum to confirm it."""
+"""Timeout for the linearizable read that confirms that the cluster has a newer type than this process."""
 _VERSION_TITLE: Final = re.compile(r"version (\d{1,10}) of the type", re.ASCII)
-"""Title of a document that is stored under a number other than the application's version."""
+"""Pattern of the title that holds the application's version, if a schema is stored under a different number."""
 _DECIMAL_PATTERN: Final = "^(?!^[-+.]*$)"
 """Start of the pattern with which some versions of pydantic describe a `Decimal`."""
 _DROPPED: Final = "only an earlier version has this field"

@@ -35,7 +35,10 @@ CALLS: Final = CallTable(KINDS)
 
 
 def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
-    """Stream [versions, revision], then each [key, value], since together they may exceed a frame."""
+    """Run `read_changed` for a client, and stream the result, which may be too large for one frame.
+
+    The first item is [versions, revision]. Each further item is a [key, value] pair.
+    """
     check_prefix(prefix)
     versions, values, revision = node.config._read_changed(prefix, known)  # noqa: SLF001
     return Items([(versions, revision), *values.items()])

@@ -86,7 +86,8 @@ KINDS: Final = {each.code: each for each in Rejected.__subclasses__() if each.__
 def check_key(key: Value) -> None:
     """Raise `Rejected` unless `key` can be set for the cluster. For a key below `local/`, the error is `NodeLocal`.
 
-    A valid key consists of segments of `a-z 0-9 _ . -` that are joined by `/`, or is an override of such a key.
+    A valid key consists of segments of `a-z 0-9 _ . -` that are joined by `/`, or is an override of such a key. Keys
+    below `greylist/` are rejected, because the greylist manages its own settings.
     """
     _check_spelling(key)
     first, _, rest = key.partition("/")
@@ -178,7 +179,8 @@ def pack_value(value: Value, most: int = limits.CONFIG_VALUE_BYTES) -> bytes:
     """Pack `value` into at most `most` bytes. Raise `Rejected` if it is too large or invalid.
 
     A valid value consists of None, bool, 64-bit int, finite float, str and bytes, and lists and dicts of these. Dict
-    keys must be str. The value must be nested less than `NESTING` deep, and have at most `CONFIG_VALUE_ITEMS` items.
+    keys must be str. The value must be nested less than `NESTING - 4` levels deep, and have at most
+    `CONFIG_VALUE_ITEMS` items.
     """
     return weigh(value, most)[0]
 
@@ -210,7 +212,7 @@ def _sorted(value: Value) -> Value:
 
 
 def check_note(author: Value, reason: Value) -> None:
-    """Raise `Rejected` unless `author` and `reason` are strings of at most 1 KiB in total."""
+    """Raise `Rejected` unless `author` and `reason` are valid strings of at most 1,024 characters in total."""
     if type(author) is not str or type(reason) is not str or len(author) + len(reason) > core_limits.KIB:
         raise Rejected("author and reason take text, at most 1 KiB together", subject="reason")
     try:

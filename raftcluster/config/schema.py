@@ -22,7 +22,7 @@ from raftcluster.config import limits
 from raftcluster.config.rules import InvalidValue, canonical
 
 SCHEMA_STEPS: Final = 100_000
-"""Maximum number of steps for validating the values of one transaction, which amounts to 0.2 s."""
+"""Maximum number of steps for validating the values of one transaction. That many steps take about 0.2 s."""
 
 assert limits.CONFIG_VALUE_ITEMS < SCHEMA_STEPS, "The largest value can be validated."
 

@@ -30,10 +30,13 @@ _DESCRIBED: Final = (
     *(None, types.NoneType, bool, int, float, str, bytes, Any),
     *(list, tuple, dict, set, frozenset, Set, Sequence, Mapping, ..., typing.Union, types.UnionType),
 )
-"""The parts of an annotation that a schema describes completely."""
+"""The types and typing constructs that a schema can validate completely."""
 
 _KEYS_TITLE: Final = "a dict whose keys match "
-"""Title prefix that precedes the pattern for a dict's keys. All releases store titles, and `apply` ignores them."""
+"""Prefix of a schema title that carries the pattern for a dict's keys.
+
+The title is used for this because all releases store titles, and `apply` ignores them.
+"""
 _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 _PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
 """Pattern for integer keys in pydantic, which, unlike msgspec, accepts leading zeros and any length."""
@@ -303,7 +306,10 @@ def _may_fill_in_fields(model: Any) -> bool:
 
 
 class _KeyedDict(NamedTuple):
-    """A dict type whose keys are integers or choices. The libraries' schemas allow any string for such keys."""
+    """A dict type whose keys are integers, or the strings of an enum or literal.
+
+    The schemas from msgspec and pydantic allow any string for such keys.
+    """
 
     key_pattern: str
     values: Any

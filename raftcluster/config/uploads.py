@@ -25,18 +25,18 @@ ROOM: Final = core_limits.OPERATION_BYTES - 4 * core_limits.KIB
 UPLOAD_STALL_SECONDS: Final = 10.0
 """Time without progress after which an upload that has no deadline fails."""
 HURRY_SECONDS: Final = 30.0
-"""Throttling stops when less than this much time is left until the caller's deadline."""
+"""An upload is no longer throttled once the caller's deadline is less than this many seconds away."""
 FULL_LINE_SIGHTINGS: Final = 3
-"""Number of times a nearby link must be seen congested before it counts as slow.
+"""Number of times that a link with normally low latency must be seen congested before it counts as slow.
 
-A pause of a host looks the same as congestion, but only once.
+A host that pauses briefly looks the same as congestion, but only once.
 """
 SIGHTING_SECONDS: Final = 2 * core_limits.PING_SECONDS
-"""Minimum time between two sightings of congestion, so that they are not based on the same ping."""
+"""Minimum time between two observations of congestion, so that they are not based on the same ping."""
 PIECES_FIELD: Final = "pieces"
-"""The hello field with which a node announces that it supports pieces."""
+"""The field in a node's hello message that announces support for uploading a part in smaller pieces."""
 FEATURE_SECONDS: Final = 3.0
-"""How long an upload waits for the members to enable pieces before it falls back to whole parts."""
+"""How long an upload waits for the pieces feature to be enabled before it falls back to sending whole parts."""
 _REUSE_SECONDS: Final = 2.0
 """Minimum remaining lifetime for reusing a stored value. One that expires sooner is uploaded again."""
 
@@ -53,7 +53,7 @@ class Peers(NamedTuple):
     has_pieces: Callable[[], bool] = lambda: False
     """Returns whether the cluster has enabled uploading a part in pieces."""
     request_pieces: Callable[[float], None] = lambda deadline: None
-    """Enables pieces if all members support them. Raises as `Members.enable_feature` does."""
+    """Enables the pieces feature if all members support it. Raises as `Members.enable_feature` does."""
 
 
 class Upload:
@@ -130,9 +130,9 @@ class Upload:
             self._sighted_at = now
 
     def _enable_pieces(self) -> bool:
-        """Return whether pieces can be sent, first requesting the feature if the link is clearly slow.
+        """Return whether parts can be sent in pieces, first requesting that feature if the link is clearly slow.
 
-        Enabling pieces rules out a downgrade, so they are requested only on firm evidence.
+        Enabling the feature rules out a downgrade, so it is requested only on firm evidence.
         """
         is_needed = self._sightings >= FULL_LINE_SIGHTINGS or self._peers.least_distance() >= LAN_SECONDS
         if is_needed and not self._has_requested_pieces:

@@ -107,7 +107,10 @@ def _read_values(call: Callable[..., Value], prefix: str, node: str | None, cons
 
 
 class _PollingReconciler(ConfigReconciler):
-    """Reconciler that polls the revision, since on a release 0.2 node a watch would cost a thread per worker."""
+    """A worker's reconciler, which polls the configuration's revision.
+
+    A watch would cost a release 0.2 node one thread per worker.
+    """
 
     def __init__(self, client: StreamClient) -> None:
         confirm = partial(client.call, "config.revision", consistency="linearizable")

@@ -46,9 +46,10 @@ class WorkerProblems:
             self._on_progress()
 
     def progress(self, now: float) -> tuple[int, str]:
-        """Return the revision and error of the failing worker that lags furthest, or else the newest revision.
+        """Return the revision and error of the failing worker that lags furthest behind.
 
-        A worker without an error does not hold the revision back, because it may have exited.
+        If no worker is failing, return the newest revision that any worker has applied, and "". A worker without an
+        error does not hold the revision back, because it may have exited.
         """
         with self._lock:
             present = [problem for problem in self._problems.values() if now < problem.until]

@@ -33,7 +33,7 @@ class Audited:
     The mail extensions add `greylist`, `lists`, `records` and `quarantine`.
     """
     number: int
-    """The revision, or the number of the change in its trail."""
+    """The change's sequence number in its trail. For the configuration, this is the revision."""
     action: str
     """A single word for what was done."""
     subject: str
@@ -91,6 +91,9 @@ def author_fields(author: str, reason: str, origin: str, time: int) -> dict[str,
 
 
 def missed(event: str, reached: int, next_kept: int) -> TrailStep:
-    """Return a step that skips the changes between `reached` and `next_kept`, which are no longer kept."""
+    """Return a step that skips the changes between `reached` and `next_kept`, which are no longer kept.
+
+    The step records `event`, with the numbers of the first and the last skipped change.
+    """
     last = next_kept - 1
     return TrailStep(last, event, {"first": reached + 1, "last": last})

@@ -51,7 +51,10 @@ class Event:
     time: float
     """Seconds since the epoch, by this node's clock."""
     sequence: int
-    """Per-node sequence number, starting at 1 and continuing across restarts. A gap means missing events."""
+    """Per-node sequence number, starting at 1 and continuing across restarts. A gap means missing events.
+
+    It is 0 for an event that has not been written to the event file.
+    """
     cluster_id: str
     cluster: str
     node_id: str

@@ -140,9 +140,9 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
         `time` (in seconds since the epoch), `message` and `fields`, and names the node that recorded it.
 
     Raises:
-        StorageRefusal: No node has recorded anything in `path`.
+        StorageRefusal: No node has recorded anything in `path`, or the directory cannot be used.
         MissingPrivilege: The current user may not read the files.
-        StorageFailed: The files cannot be read.
+        StorageFailed: Reading the files failed with an I/O error.
     """
     with refusals(Path(path)):
         kept = archive(path)

@@ -20,7 +20,10 @@ from raftcluster.internal.supervision import Supervision
 log = logging.getLogger("raftcluster.events")
 
 UNWRITTEN_EVENTS: Final = 1_000
-"""Maximum number of events buffered while the file is failing. Older ones remain only in the system log."""
+"""Maximum number of events buffered while the event file cannot be written.
+
+On overflow, the oldest are dropped, and remain only in the system log.
+"""
 
 
 class Recorder:
@@ -59,8 +62,8 @@ class Recorder:
     def note(self, name: str, **fields: Field) -> None:
         """Record an event on a best-effort basis.
 
-        Unlike `write`, this only logs a failure to write the file. The event is then only in the system log until the
-        file is writable again.
+        Unlike `write`, this logs a failure to write the event file instead of raising it. The event is then only in the
+        system log until the file is writable again.
         """
         event = self._event(name, fields)
         try:
@@ -72,7 +75,10 @@ class Recorder:
         self._announce(event)
 
     def retry(self) -> None:
-        """Try to write the buffered events. Events are too rare to leave that until the next one is recorded."""
+        """Try again to write the buffered events.
+
+        Events are rare, so leaving this until the next one is recorded could take too long.
+        """
         with self._lock, suppress(Exception):
             self._write_unwritten()
 

@@ -33,17 +33,23 @@ JOURNAL: Final = "/run/systemd/journal/socket"
 SYSLOG: Final = "/dev/log"
 SYNC_SECONDS: Final = 10.0
 LATE_SECONDS: Final = 60.0
-"""Age beyond which a message includes its own time, because log daemons timestamp messages on arrival."""
+"""Age beyond which a retried event has its original time appended to the message.
+
+Log daemons timestamp messages on arrival.
+"""
 FACILITY: Final = 3
 """The syslog facility `daemon`."""
 ENTERPRISE: Final = "raftcluster@32473"
-"""The SD-ID. The project has no enterprise number, so it uses 32473, which RFC 5612 reserves for examples."""
+"""The id of the syslog structured data element (SD-ID).
+
+The project has no enterprise number, so it uses 32473, which RFC 5612 reserves for examples.
+"""
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 
 @dataclass(frozen=True, slots=True)
 class SystemLog:
-    """Sender to the journal or syslog. Thread-safe. Connects for each event, since daemons come and go."""
+    """Sends events to the journal or syslog. Thread-safe. Reconnects for each event, since the daemons may restart."""
 
     journal: str | None = JOURNAL
     syslog: str | None = SYSLOG

@@ -51,7 +51,10 @@ LONGEST_WAIT: Final = 0.5  # the clock behind `Event.wait` stops while the machi
 RETRY_SECONDS: Final = 0.1
 
 OnLost = Callable[[str], None]
-"""Called with the reason, on the lease's thread. It should stop the job within a twentieth of the TTL."""
+"""A callback that receives the reason why the lease was lost. It should stop the job within a twentieth of the TTL.
+
+It runs on the renewal thread or, if the node or worker is being closed, on the thread that closes it.
+"""
 
 
 def boot_seconds() -> float:
@@ -409,7 +412,8 @@ class Lease:
     def _start(self, asked: float, token: int) -> bool:
         """Start holding the granted lease, and start its renewal thread.
 
-        Returns False if the response came too late. Raises `Unavailable` if the thread cannot be started.
+        Returns False if the response came too late, or the lease was closed in the meantime. Raises `Unavailable` if
+        the thread cannot be started.
         """
         with self._lock:
             self._token = token
@@ -485,7 +489,7 @@ class Lease:
             on_renewed(None, error)
 
     def _on_renewed(self, token: int, value: Value | None, error: RaftclusterError | None) -> None:
-        """Handle the response to a renewal. Runs on the tick thread."""
+        """Handle the outcome of a renewal. In a node, this normally runs on the tick thread."""
         if token != self._token:
             return  # the lease was released and reacquired in the meantime
         if self._asked is not None and error is None:
@@ -501,7 +505,10 @@ class Lease:
 
     @contextlib.contextmanager
     def _releasing(self) -> Iterator[bool]:
-        """Stop holding the lease, and yield whether it was held. The block informs the cluster, best effort."""
+        """Stop holding the lease, and yield whether it was held.
+
+        The `with` block sends the release to the cluster. That is best effort: a `RaftclusterError` is only logged.
+        """
         refuse_waiting()
         is_first_release = self._awaits_release
         self._awaits_release = False
@@ -540,7 +547,7 @@ class Lease:
             self._renewer = None
 
     async def _ajoin(self) -> None:
-        """The asyncio version of `_join`. The thread may still be in `on_lost`."""
+        """The asyncio version of `_join`: wait for the renewal thread to exit. It may still be running `on_lost`."""
         if self._renewer not in (None, threading.current_thread()):
             await complete(
                 lambda done: self._renewer_end.add_done_callback(lambda _: done(None, None)), deadline=math.inf

@@ -1,8 +1,11 @@
-"""The limit on the number of leases. It is not with the other limits in `machine`, where `LEASES` names a table."""
+"""The limit on the number of leases.
+
+The other lease limits are in `machine`, but there the name `LEASES` is taken by a table.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 LEASES: Final = 10_000
-"""Maximum number of lease names that are held, or kept after release, at the same time."""
+"""Maximum number of leases at any time, including released ones whose `at_least` has not elapsed."""

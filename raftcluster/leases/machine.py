@@ -41,7 +41,7 @@ from raftcluster.machine import ReadTables, Tables
 LEASE_NAME_BYTES: Final = 200
 """Maximum length of a lease name."""
 LEASE_MIN_SECONDS: Final = 1.0
-"""Minimum TTL of a lease. A renewal after a third of it can still survive an election."""
+"""Minimum TTL of a lease. Renewal starts after a third of the TTL, which leaves enough time for an election."""
 LEASE_MAX_SECONDS: Final = 7 * 86_400.0
 """Maximum TTL of a lease: one week."""
 
@@ -118,7 +118,7 @@ class LeaseMachine(GatedMachine):
                 raise Rejected("malformed or unknown lease command", subject=NAME)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Remove leases that have ended."""
+        """Remove up to `SWEEP` leases that have ended."""
         due = tables.scan(EXPIRIES, stop=NUMBER.pack(time + 1), limit=SWEEP)
         for key, _ in due:
             tables.delete(EXPIRIES, key)
@@ -141,10 +141,11 @@ class LeaseMachine(GatedMachine):
 
 
 def skip_tokens(tables: Tables, lost_ms: int) -> None:
-    """Skip the tokens that a former cluster may have issued in the `lost_ms` after the state in these tables.
+    """Advance the fencing token past any that the former cluster may have issued, after a restore or recovery.
 
-    This skips one token per millisecond, plus a margin for clock skew. A backup that is restored a second time
-    therefore also skips the tokens issued after its first restore.
+    `lost_ms` is the time since the state in these tables was current. One token is skipped per millisecond, plus a
+    margin for clock skew. A backup that is restored a second time therefore also skips the tokens issued after its
+    first restore.
     """
     put_number(tables, _TOKEN, read_number(tables, _TOKEN) + lost_ms + _SPARE_TOKENS)
 

@@ -1,4 +1,4 @@
-"""Remote access to leases. A worker holds and renews its own; an administrator can only list them."""
+"""Remote access to leases. A worker holds and renews its own leases; an administrator can only list leases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits of notifications that several modules share. Times are in seconds and sizes in bytes."""
+"""Notification limits that several modules share."""
 
 from __future__ import annotations
 
@@ -7,6 +7,6 @@ from typing import Final
 from raftcluster.internal.limits import KIB
 
 NOTIFICATION_TEXT_BYTES: Final = 1 * KIB
-"""Maximum length of a notification's text."""
+"""Maximum size of a notification's text, in UTF-8 bytes."""
 NOTIFICATION_KEY_BYTES: Final = 253
-"""Maximum length of a notification's key."""
+"""Maximum size of a notification's key, in UTF-8 bytes."""

@@ -95,9 +95,9 @@ class Notification(NamedTuple):
     expires: int
     """Time at which the notification expires."""
     repeats: int
-    """Number of times the notification was published again under its key while it was open."""
+    """Number of times the same key was published again before the notification was acknowledged or expired."""
     acknowledged: list[Value] | None
-    """The author, node and time of the acknowledgment, or None while the notification is open."""
+    """The author, node and time of the acknowledgment, or None if the notification has not been acknowledged."""
 
 
 class NotificationPage(NamedTuple):
@@ -136,7 +136,7 @@ class NotificationsMachine(GatedMachine):
                 raise Rejected("malformed or unknown notification command", subject=NAME)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Remove expired notifications."""
+        """Remove up to `SWEEP` expired notifications."""
         for key, _ in tables.scan(EXPIRIES, stop=NUMBER.pack(time + 1), limit=SWEEP):
             _remove(tables, _EXPIRY.unpack(key)[1])
 

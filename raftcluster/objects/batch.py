@@ -52,7 +52,10 @@ class CallBatch(Generic[P, R]):
 
     @property
     def outcomes(self) -> list[R | Rejected]:
-        """The outcomes known so far. After an error they cover the first calls, and the rest are in doubt."""
+        """The outcomes known so far, in order.
+
+        After an error, the list covers only the leading calls. The remaining calls may or may not have been applied.
+        """
         return self._sender.outcomes()
 
     def add(self, *arguments: P.args, **named: P.kwargs) -> None:

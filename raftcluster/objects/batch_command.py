@@ -35,16 +35,19 @@ from raftcluster.objects.methods import Signature
 FEATURE: Final = CORE_FEATURES.feature_of["engine rule batch"]
 
 COMMAND_CALLS: Final = 1_024
-"""Maximum number of calls per command, since it blocks all other calls. Must be the same on all nodes."""
+"""Maximum number of calls per command, since a running command blocks the node. Must be the same on all nodes."""
 COMMAND_BYTES: Final = limits.OPERATION_BYTES // 2
 """Maximum total size of the arguments in a command with several calls."""
 CALL_BYTES: Final = 32
-"""Minimum bytes per call, ensured by padding, so that the size of a log entry bounds its number of calls."""
+"""Minimum size per call, to which a command is padded, so that a log entry's size bounds its number of calls."""
 OUTCOME_BYTES: Final = limits.RESULT_BYTES - 32
-"""Maximum total size of the outcomes in a result, leaving room for their lists. Must be the same on all nodes."""
+"""Maximum total size of the outcomes in a result, which leaves room for the enclosing containers.
+
+Must be the same on all nodes.
+"""
 
 _SUFFIX: Final = ".batch"
-"""Appended to the method name, so that a batch's request id never matches a single call."""
+"""Suffix for the method name, so that the request id of a batch never matches that of a single call."""
 _NUMBER_BYTES: Final = 9
 _NUMBERS: Final = frozenset({type(None), bool, int, float})
 """Types that pack to at most `_NUMBER_BYTES`, so their size can be counted without packing."""
@@ -163,7 +166,7 @@ class BatchExecution:
         return [self._results, self._rejections]
 
     def _run_group(self, count: int, columns: dict[str, list[Value]]) -> None:
-        """Run the calls of one group. If this raises or returns early, the call it stopped at is undone."""
+        """Run the calls of one group. If this raises or returns early, the call at which it stopped is undone."""
         function, encodings = self._method.taking(list(columns))
         decoded = list(map(_decoded, encodings, columns.values()))
         encode: Callable[[Any], Value] = self._method.encode_result

@@ -59,7 +59,10 @@ def objection(caller_types: bytes, running_types: bytes, *, is_command: bool) ->
 
 @lru_cache(maxsize=1024)
 def unpack_types(packed: bytes) -> MethodTypes:
-    """Invert `MethodTypes.packed`. The `result` encoding is good only for comparison, not for conversion."""
+    """Unpack the output of `MethodTypes.packed`.
+
+    The `result` encoding can be used only to compare types, not to convert values.
+    """
     version, tables, result, *_ = unpack(packed)
     return MethodTypes(int(version), {name: int(last) for name, last in tables.items()}, _from_value(result))
 

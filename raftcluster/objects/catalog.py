@@ -29,7 +29,7 @@ _KEY: Final = b".catalog"
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """A node's report to the cluster of its class signatures and the members that it knows."""
+    """A node's report to the cluster, with the signatures of its class and its view of the membership."""
 
     node: str
     """The id of the announcing node."""

@@ -22,7 +22,7 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 _CLEARED_ROWS: Final = 1_000
-"""Maximum number of rows that one command removes, since it blocks all other calls while it runs."""
+"""Maximum number of rows that one `clear` command removes. The command blocks all other calls while it runs."""
 
 
 def _check_ttl(arguments: Mapping[str, Value]) -> None:
@@ -54,11 +54,11 @@ class _Container(Replicated, Generic[K, V]):
             pass
 
     async def acontains(self, key: K) -> bool:
-        """Return whether `key` is in the object, from asyncio."""
+        """The asyncio version of the `in` operator."""
         return await self.table.acontains(key)
 
     async def alen(self) -> int:
-        """Return the number of keys, from asyncio."""
+        """The asyncio version of `len`, which returns the number of keys."""
         return await self.table.alen()
 
     @command
@@ -293,7 +293,8 @@ class Counter(_Container[str, int]):
 
         class Visits(Counter, name="visits"): ...
 
-    For a single counter, omit the key. `in`, `len` and iteration see the keys that were written and not reset.
+    For a single counter, omit the key. `in`, `len` and iteration cover only the keys that have been written and not
+    reset since.
     """
 
     @has_twin

@@ -20,7 +20,10 @@ from raftcluster.objects.rows import ObjectRows, Page
 _SHALLOW_CALLS: Final = 8
 """Nesting depth up to which method calls skip the stack check, which costs a few microseconds."""
 _SPARE_FRAMES: Final = 40
-"""Free stack frames that a more deeply nested call needs: enough to access its tables and undo its writes."""
+"""Number of free stack frames required for a call that is nested deeper than `_SHALLOW_CALLS`.
+
+This is enough for the call to access its tables and undo its writes.
+"""
 
 OnOutcome = Callable[[Any, RaftclusterError | None], object]
 """A callback that receives `(result, None)` or `(None, error)`."""
@@ -37,7 +40,10 @@ class Function(Protocol):
 
 
 class Context(Protocol):
-    """The interface through which an object's methods and tables work. Keys and rows are encoded as in `rows`."""
+    """The interface through which an object's methods are called and its tables are accessed.
+
+    Keys and rows are encoded as described in the `rows` module.
+    """
 
     is_handle: ClassVar[bool]
     """True on a handle, False inside a command or read."""
@@ -96,7 +102,7 @@ class Frame(ObjectRows):
     def __init__(self, tables: Any, time: int, packer: Callable[[Value], bytes] = pack) -> None:
         super().__init__(tables, time)
         self.pack_scalar = packer
-        """Packs the scalars that commands store."""
+        """The function that packs the scalar values that commands store."""
         # Stack of the nested method calls in progress, outermost first.
         self._calls: list[Function] = []
         # The error that aborts a runaway recursion. Stays set until the last recursive call has exited.
@@ -106,7 +112,11 @@ class Frame(ObjectRows):
         return self
 
     def run(self, method: Function, owner: Any, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> Any:
-        """Call another method directly. A command that raises is undone here, as the caller may catch the error."""
+        """Call a method from within another one.
+
+        If the called method is a command and raises, its writes are undone here, because the caller may catch the
+        error.
+        """
         with self.writable(method.name).savepoint() if method.is_command else nullcontext():
             self._begin_call(method)
             try:

@@ -69,7 +69,7 @@ def _is_constant(factory: Any, callers: tuple[Any, ...]) -> bool:
 
 
 def _names_only_constants(function: types.FunctionType, callers: tuple[Any, ...]) -> bool:
-    """Return whether a function such as `lambda: [Role.USER]` uses only literals, members of enums and constants."""
+    """Return whether a function such as `lambda: [Role.USER]` uses only literals, enum members and constants."""
     code = function.__code__
     if function.__defaults__ or function.__kwdefaults__ or any(map(inspect.iscode, code.co_consts)):
         return False

@@ -42,11 +42,11 @@ class Note(NamedTuple):
     converted: int
     """The last version whose rows the caller's class converts with `upgrade=`, or 0.
 
-    An upgrade may set a new field to something other than its default, so the field cannot be dropped for such a
-    version.
+    An upgrade may set a new field to something other than its default. A node that runs this version or an earlier one
+    therefore must not drop the field, even if it is listed in `spare`.
     """
     spare: list[str]
-    """The fields that are at their default values, and the omitted keys of a typed dict."""
+    """The names of the fields that have their default values, and of the keys that a typed dict omits."""
 
 
 def can_change(encoding: Encoding) -> bool:
@@ -148,12 +148,18 @@ def _check_set(encoding: Encoding, items: list[Value]) -> None:
 
 
 def _has_repetition(items: list[Value]) -> bool:
-    """Return whether a string or an integer occurs twice. Other set items, such as NaNs, may encode equally."""
+    """Return whether the sorted `items` contain a duplicate string or integer.
+
+    Other types are ignored, because distinct set items, such as two NaNs, may have the same encoding.
+    """
     return any(type(earlier) in (int, str) and earlier == later for earlier, later in pairwise(items))
 
 
 def _check_single_value(encoding: Encoding, plain: Value) -> None:
-    """Raise `Misfit` if the value does not round-trip, like unknown flags or a large `int` read as a `float`."""
+    """Raise `Misfit` if decoding and re-encoding would change the value.
+
+    That happens with unknown flags, for example, or with a large `int` that is read as a `float`.
+    """
     try:
         is_kept = encoding.encode(encoding.decode(plain)) == plain
     except Mismatch:
@@ -189,7 +195,11 @@ def _without_notes(plain: Value) -> Value:
 
 
 def _visit_each(encodings: Parameters, values: dict[str, Value], visit: Callable[[Encoding, Any], None]) -> None:
-    """Walk each named value that has an encoding. The name is prefixed to the message of any `Misfit`."""
+    """Call `_walk` on each of `values` with the encoding of the same name.
+
+    Values that have no encoding, or whose type is one of `_EXACT_WORDS`, are skipped. The message of a `Misfit` is
+    prefixed with the value's name.
+    """
     for name, encoding in encodings.items():
         if name in values and encoding.text not in _EXACT_WORDS:
             try:

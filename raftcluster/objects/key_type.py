@@ -55,7 +55,10 @@ class BasicKeys:
 
 
 class DeclaredKeys(BasicKeys):
-    """Codec for keys with bytes, a UUID, a datetime, a date or an enum. Bounds must have the declared types too."""
+    """Codec for keys that contain bytes, a UUID, a datetime, a date or an enum.
+
+    Range bounds must also have the declared types.
+    """
 
     def __init__(self, encoding: Encoding) -> None:
         """Create the codec. Raise `Mismatch` if the type is not valid for keys."""
@@ -109,7 +112,7 @@ class DeclaredKeys(BasicKeys):
         return self._members[position][stored]
 
     def _with_positions(self, key: Iterable[Any]) -> Iterator[tuple[int, Any]]:
-        """Pair each item of a tuple with the position of its type."""
+        """Pair each item of a tuple key with the index of its type in `_items`."""
         return ((0, each) for each in key) if self._has_any_length else enumerate(key)
 
 

@@ -26,9 +26,10 @@ from uuid import UUID
 from raftcluster.objects.encoding import Mismatch
 
 END: Final = b"\xff"
-"""Sentinel such that `prefix + END` sorts after all keys with that prefix: 0xff starts no item and is not UTF-8.
+"""Sentinel such that `prefix + END` sorts after all keys with that prefix.
 
-A plain bytes key may contain 0xff, so it needs `end_of_prefix` instead.
+This works because no item starts with 0xff, and UTF-8 never contains it. A plain bytes key may contain 0xff, so it
+needs `end_of_prefix` instead.
 """
 
 _FLOAT: Final = Struct(">d")

@@ -1,7 +1,7 @@
 """A clearer error for a command that was undone because its result was too large to store.
 
-The cluster stores that rejection, so its message cannot change. The handle knows the method, and adds its name
-afterward.
+The cluster stores that rejection, so its message cannot change. Instead, the handle rewrites the error afterward to
+include the name of the method.
 """
 
 from __future__ import annotations

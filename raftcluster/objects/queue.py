@@ -2,9 +2,9 @@
 
 Each item has a row in `_items` and in `_states`, and is listed in exactly one of three tables:
 
-    _ready      it can be taken now
-    _taken      it is ready from a certain time on, because it is taken or delayed
-    __deaths    it is a dead letter from a certain time on, because its last attempt has begun
+    _ready      items that can be taken now
+    _taken      items that are taken or delayed, with the time at which they become ready
+    __deaths    items whose last attempt has started, with the time at which they become dead letters
 
 The passage of time alone therefore ends a delay, or turns an item whose consumer died into a dead letter. No command is
 needed.
@@ -45,9 +45,9 @@ V = TypeVar("V")
 _ITEM_BYTES: Final = 15_000
 """Maximum size of an item, chosen so that its `Delivery` fits in the result of a command."""
 _RETURNED_ITEMS: Final = 100
-"""Maximum number of overdue items that one `take` requeues, since it blocks all other calls while it runs."""
+"""Maximum number of overdue items that one `take` requeues. The command blocks all other calls while it runs."""
 _CLEARED_ITEMS: Final = 200
-"""Maximum number of items that one `clear` command removes, since it blocks all other calls while it runs."""
+"""Maximum number of items that one `clear` command removes. The command blocks all other calls while it runs."""
 _REASON_CHARACTERS: Final = 1_000
 """Length to which a failure reason is truncated."""
 _PAGE_LETTERS: Final = 50
@@ -59,7 +59,10 @@ _UNREADABLE: Final = "this version of the program cannot read the item"
 _UNREADABLE_SECONDS: Final = 60.0
 """Delay before an item that `get` skipped is ready again."""
 _DELIVERED_BYTES: Final = limits.RESULT_BYTES - 100
-"""Maximum packed item size that leaves room for the rest of a `Delivery`. Only `upgrade=` can exceed it."""
+"""Maximum packed size of an item that still leaves room for the other fields of a `Delivery`.
+
+Only an item that has grown through `upgrade=` can exceed it.
+"""
 
 
 class QueueFull(Rejected):
@@ -73,7 +76,7 @@ class Delivery(Generic[V]):
     """An item that was taken from a `Queue`."""
 
     item: V
-    """The item as it was put."""
+    """The item that was added to the queue."""
     id: int
     """The item's id, for `acknowledge`, `postpone` and `fail`."""
     attempt: int
@@ -85,13 +88,16 @@ class DeadLetter(Generic[V]):
     """An item of a `Queue` that has used up its attempts."""
 
     item: V
-    """The item as it was put."""
+    """The item that was added to the queue."""
     id: int
     """The item's id, for `retry` and `discard`."""
     attempts: int
     """Number of times the item was taken."""
     reason: str
-    """The reason passed to `fail` in the last attempt, or else "not acknowledged in time"."""
+    """Why the last attempt failed: the reason passed to `fail`, or a note that `get` could not read the item.
+
+    If the attempt timed out, it is "not acknowledged in time".
+    """
     time: float
     """The cluster time at which the last attempt ended, in seconds since the epoch."""
 
@@ -119,7 +125,10 @@ class _Limit:
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
-    """A finished attempt, whose consumer can no longer change the item. The field names must not change."""
+    """An attempt that has ended, so that its consumer can no longer change the item.
+
+    The field names are stored, so they must not change.
+    """
 
     attempt: int
     reason: str
@@ -331,7 +340,8 @@ class Queue(Replicated, Generic[V]):
         Args:
             id: The `id` of the delivery.
             attempt: The `attempt` of the delivery.
-            lifetime: Seconds from now until the item is redelivered. 0 gives it back immediately.
+            lifetime: Seconds from now until the item is redelivered or, in its last attempt, becomes a dead letter.
+                With 0, that happens immediately.
 
         Returns:
             True if the timeout was changed. False if the item is gone, is a dead letter, was taken again, or has failed
@@ -513,7 +523,7 @@ class Queue(Replicated, Generic[V]):
 
     @added
     async def alen(self) -> int:
-        """Return the number of ready, delayed and taken items, from asyncio."""
+        """The asyncio version of `len`, which returns the number of ready, delayed and taken items."""
         with _UnlessNodeLacksRead():
             return await self.__count_alive.acall()
         return await self._items.alen()
@@ -642,7 +652,7 @@ class Queue(Replicated, Generic[V]):
         return failure.reason if failure is not None and failure.attempt == state.attempts else _TIMED_OUT
 
     def __count_dead(self) -> int:
-        """Count the dead letters without reading them. Only the last attempts that are still running are read."""
+        """Count the dead letters by subtracting the last attempts that are still running. Only those are scanned."""
         running = self.__deaths.keys(start=(self.now, math.inf))
         return len(self.__deaths) - sum(1 for _ in running)
 
@@ -689,7 +699,7 @@ class Queue(Replicated, Generic[V]):
 
     @command
     def __clear_some(self, last: int | None) -> int | None:
-        """Remove the oldest items up to the id `last`, which defaults to the newest id if None.
+        """Remove up to `_CLEARED_ITEMS` of the oldest items whose ids are at most `last` (None: the newest id).
 
         Returns:
             The id used as `last` if there may be more to remove, and otherwise None.
@@ -736,7 +746,10 @@ class Queue(Replicated, Generic[V]):
 
 
 class _UnlessNodeLacksRead(AbstractContextManager[None, bool]):
-    """Context manager that suppresses the error from a release 0.2 node that does not know a read."""
+    """Context manager that suppresses a `Rejected` that has no specific code.
+
+    That is how a release 0.2 node responds to a read that it does not know.
+    """
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         return isinstance(error, Rejected) and error.code == Rejected.code
@@ -744,7 +757,10 @@ class _UnlessNodeLacksRead(AbstractContextManager[None, bool]):
 
 @contextmanager
 def _instead_of_not_enabled(error: Rejected) -> Iterator[None]:
-    """Raise `error` instead if a command in the `with` block is not enabled because a member runs release 0.2."""
+    """Replace a `not-enabled` rejection in the `with` block with `error`.
+
+    Such a rejection occurs while a member runs release 0.2.
+    """
     try:
         yield
     except Rejected as refusal:

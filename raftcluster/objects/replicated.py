@@ -54,13 +54,19 @@ class Replicated:
     schema: int
     """The `version=` of the class."""
     tables: Sequence[str] = TABLES
-    """The names under which the node stores the object's data. They are not your `Table`s, and you do not set them."""
+    """The names of the storage tables that hold the object's data. They are not your `Table`s; do not set this."""
     _has_methods = True
-    """Each command starts with its method's name, so that a request id never matches another method."""
+    """Tells the node that each command starts with a method name.
+
+    A request id used with one method then never matches a call of another.
+    """
     _takes_batches = True
-    """A three-item command is a batch, which the node hides until the batch feature is enabled."""
+    """Tells the node that a three-item command is a batch.
+
+    The node does not pass such commands to the object until the batch feature is enabled.
+    """
     __upgrades__: ClassVar[Upgrades] = {}
-    """The `upgrade=` of the class. Subclasses inherit it, as they inherit a table's."""
+    """The class's `upgrade=` argument. Subclasses inherit it, just as they inherit the `upgrade=` of a table."""
     _definition: ClassVar[Definition]
     _context: Context
 
@@ -108,7 +114,10 @@ class Replicated:
 
     @property
     def now(self) -> float:
-        """Cluster time in seconds since the epoch. It never decreases, and in a command it is equal on all nodes."""
+        """The cluster time, in seconds since the epoch.
+
+        It never decreases. Inside a command, it is the same on all nodes.
+        """
         return self._context.time / 1000
 
     @property

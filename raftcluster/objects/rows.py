@@ -41,7 +41,7 @@ OBJECT_CHANGE_BYTES: Final = 16 * MIB
 OBJECT_SWEEP_ROWS: Final = 1_000
 """Maximum rows per sweep command, so that it takes only milliseconds. Must be the same on all nodes."""
 OBJECT_PAGE_BYTES: Final = 1 * MIB
-"""Size at which a page ends, so that it fits in a worker's frame. The row that reaches it is included."""
+"""Size limit for a page of rows, so that it fits in a worker's frame. The row that crosses the limit is included."""
 
 
 ROWS: Final = "rows"
@@ -235,7 +235,7 @@ class ObjectRows:
         return first, size
 
     def watch(self, prefix: bytes) -> int:
-        """Start recording the table's changes, and return the number of its last change."""
+        """Start recording the table's changes unless they are already recorded, and return the latest change number."""
         self._unwatched.discard(prefix)
         counts = self._counts(prefix)
         self.tables.put(FACTS, prefix, _COUNTS.pack(*counts._replace(first_change=counts.first_change or 1)))

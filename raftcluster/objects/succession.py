@@ -1,6 +1,7 @@
 """Checks that reject a new class version that cannot read the stored data, or drops data without declaring it.
 
-A node runs them when it opens, because the switch cannot be undone. They change no replicated state.
+A node runs these checks when it opens, because the switch to the new version cannot be undone. They change no
+replicated state.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -43,7 +44,7 @@ def check_lossless(old: Definition, new: Definition) -> None:
 def check_first_start(versions: Mapping[int, Definition], node: str, tables: ReadTables) -> None:
     """Check the latest version of a class against the earlier ones, unless it has already run on this data.
 
-    A cluster that has already migrated therefore opens as before, as does a host that joins it without any data.
+    The check therefore does not affect a cluster that has already migrated, or a host that joins it without any data.
 
     Args:
         versions: The application's definitions of one object, by version. A migration has two.
@@ -75,7 +76,10 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
 
 
 def _losses(new: Definition, name: str, signature: str, version: int) -> list[Rejected]:
-    """Return an error for the old table, or for each of its fields, that `new` lacks and does not list as dropped."""
+    """Return an error for each part of an old table that `new` lacks and does not list in `dropped=`.
+
+    That is either the whole table, or individual fields of its values.
+    """
     table = _by_stored_name(new).get(name)
     if table is None:
         if name in new.dropped:

@@ -56,14 +56,21 @@ class SwitchGuard:
         running: Callable[[], int | None],
         is_before_switch: Callable[[int, bytes], bool | None],
     ) -> None:
-        """Create the guard from the arguments of `Screening`, and `Runtime.is_before_switch` for this object."""
+        """Create the guard for one object.
+
+        `versions` and `running` are as for `Screening`. `is_before_switch` is `Runtime.is_before_switch`, bound to the
+        object's name.
+        """
         self._oldest = versions[min(versions)]
         self._latest = versions[max(versions)]
         self._running = running
         self._is_before_switch = is_before_switch
 
     def next_objection(self, command: Value, caller: bytes | None) -> str:
-        """Return why the latest version would reject the command, or "". The arguments must still have notes."""
+        """Return the reason why the latest version of the class would reject the command, or "" if it would not.
+
+        Call this before the `fit` notes are stripped from the arguments.
+        """
         latest = self._latest
         name = method_of(command)
         if caller is not None and (objection := latest.objection_to(name, caller)):

@@ -74,9 +74,9 @@ class TableType:
         self.lasting_head = HEAD.pack(0, version, 0)
         """The header of a row that never expires."""
         self.text_key_prefix = self.prefix + encode_key("")
-        """The prefix that turns an ASCII key into its stored form."""
+        """The bytes to prepend to an ASCII string key to get its stored form."""
         self.longest_text_key = KEY_BYTES - len(self.text_key_prefix) if self.key.text in ("Any", "str") else -1
-        """Maximum length of an ASCII key that needs no further validation, or -1 if all keys need it."""
+        """Maximum length of an ASCII key that can skip validation, or -1 if the key type requires it for all keys."""
         self.max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         history = "".join(f", after version {each.last_version} from {each.old.text}" for each in self._upgrades)
         self.text = f"Table[{self.key.text}, {self._value.text}] of {self.max_bytes} bytes{history}"
@@ -167,7 +167,7 @@ class TableType:
 
 
 def _encoding_of_parameter(upgrade: Callable[[Any], Any], scope: Scope) -> Encoding:
-    """Return the encoding of the old values that an upgrade takes."""
+    """Return the encoding of an upgrade function's parameter, which is the old value type."""
     hints = [hint for name, hint in scope.hints(upgrade).items() if name != "return"]
     if len(hints) != 1:
         raise Mismatch("an upgrade takes the old value", "write a function with one annotated parameter")

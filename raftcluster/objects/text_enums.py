@@ -19,7 +19,7 @@ from raftcluster.objects.encoding import Encoding
 
 TEXT_ENUMS: Final = ".text-enums"
 TEXT_ENUMS_SIGNATURE: Final = "of raftcluster 0.3"
-"""The catalog's signature for `TEXT_ENUMS`. A node that lacks it prints both when it refuses to start."""
+"""The signature of `TEXT_ENUMS` in the catalog. A node that lacks support refuses to start and prints this string."""
 
 
 def has_text_enum(encodings: Iterable[Encoding]) -> bool:

@@ -61,7 +61,7 @@ def table_types(signature: str) -> tuple[str, str]:
 
 
 def _faults_of_option(old: str, new: Encoding) -> list[Fault]:
-    """Compare a non-union type with the member of `new` that reads it best."""
+    """Return the faults of reading the non-union type `old` with whichever union member of `new` fits it best."""
     found = [_compare(old, option) for option in _options(new)]
     return min(found, key=lambda each: (Fault("unreadable") in each, len(each)))
 

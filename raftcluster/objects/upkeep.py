@@ -120,7 +120,7 @@ class ObjectUpkeep(Background):
         return self._schemas().get(name)
 
     def _note(self, name: str, catalog: Catalog) -> None:
-        """Pass the catalog to the object's screening, so that it need not hold a command just to read it."""
+        """Pass the catalog to the object's screening, so that no command is held just to wait for a catalog read."""
         if name in self._screenings:
             self._screenings[name].note(catalog)
 
