@@ -1,4 +1,4 @@
-"""The strings by which a search finds an address. Shared by the help desk, the mail log and the quarantine.
+"""Address normalization for searches. Shared by the help desk, the mail log and the quarantine.
 
 A person knows the sender as `ann@bücher.example`. In transit, that address may have gained an extension, a BATV tag
 from its own server, and SRS wrappers from forwarders:
@@ -44,7 +44,7 @@ _STROKES: Final = str.maketrans("øłđ", "old")
 
 
 def forms_of(address: str) -> list[str]:
-    """Return the strings by which a search finds an address, starting with the address itself."""
+    """Return the forms of an address that a search matches against, starting with the address itself."""
     layers = [[address]]
     while len(layers) <= _MOST_LAYERS and (inner := [each for outer in layers[-1] for each in _unwrapped(outer)]):
         layers.append(inner)
@@ -63,14 +63,17 @@ def original_of(address: str) -> str:
 
 
 def _unwrapped(address: str) -> list[str]:
-    """Return the address inside the outermost wrapper, as a list, because some wrappers can be read in two ways."""
+    """Return the address inside the outermost SRS or BATV wrapper, or an empty list if there is no wrapper.
+
+    The result is a list because some wrappers can be read in two ways.
+    """
     if "=" not in address:
         return []
     return [f"{found['user']}@{found['domain']}" for wrapper in _WRAPPERS if (found := wrapper.fullmatch(address))]
 
 
 def without_link(text: str) -> str:
-    """Return the address in a pasted link such as `mailto:ann@example.org?subject=Hi`, or other text unchanged."""
+    """Extract the address from a pasted link such as `mailto:ann@example.org?subject=Hi`. Other text is unchanged."""
     link = _LINK.fullmatch(text.strip())
     address = unquote(link[1]) if link else ""
     return address if "@" in address else text

@@ -17,7 +17,7 @@ from typing import Final, Literal
 from raftcluster.errors import Refusal
 
 SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
-"""Directories to search after $PATH, which does not include them for most users."""
+"""Directories to search for Postfix's programs after $PATH, which does not include them for most users."""
 POSTCONF_SECONDS: Final = 10.0
 """Timeout for one run of `postconf`."""
 
@@ -49,7 +49,7 @@ class Finding:
     """`error` if mail is lost or stalled, which raises an alarm. `warning` if mail flows, but not as intended."""
     feature: Literal["greylisting", "tables", "quarantine"]
     setting: str
-    """A main.cf parameter, a service such as `smtp/inet`, or its override such as `smtp/inet/content_filter`."""
+    """What is at fault: a main.cf parameter, a service (`smtp/inet`) or an override (`smtp/inet/content_filter`)."""
     problem: str
     """What happens because of the setting, as a sentence."""
     remedy: str
@@ -147,7 +147,10 @@ class Configuration:
         return self._expansions[arguments]
 
     def sources(self, name: str, service: MasterService | None = None) -> set[str]:
-        """Return the settings that a service's parameter is built from: its own, and those of all its `$name`s."""
+        """Return the settings that make up a parameter's value, as seen by `service` if one is given.
+
+        They are the parameter's own setting, and those of all `$name`s that it references directly or indirectly.
+        """
         found: set[str] = set()
         waiting = [name]
         while waiting:
@@ -158,7 +161,7 @@ class Configuration:
         return found
 
     def has(self, setting: str) -> bool:
-        """Return True if `setting` is one of the names that `settings` yields."""
+        """Return True if `setting` is a parameter of main.cf or an override of master.cf. See `settings`."""
         return setting in self._written
 
     def setting(self, name: str, service: MasterService | None = None) -> str:
@@ -173,7 +176,7 @@ class Configuration:
                 yield f"{service.key}/{name}", value
 
     def as_written(self, setting: str) -> str:
-        """Return the raw value of one of `settings`, with its `$name`s unexpanded and its whitespace intact.
+        """Return the raw value of a parameter or override, with its `$name`s unexpanded and its whitespace intact.
 
         The first call runs `postconf` again.
         """
@@ -290,7 +293,7 @@ def logical_lines(text: str) -> list[str]:
 
 
 def is_missing(path: str | Path) -> bool:
-    """Return True if a file definitely does not exist. One that this user cannot access may exist for Postfix."""
+    """Return True if a file definitely does not exist. A file that this user cannot access may exist for Postfix."""
     try:
         os.stat(path)
     except OSError as error:
@@ -299,7 +302,10 @@ def is_missing(path: str | Path) -> bool:
 
 
 def change_times(directory: Path) -> list[int] | None:
-    """Return the ctimes of main.cf and master.cf, which track content, owner and mode, or None if one is missing."""
+    """Return the ctimes of main.cf and master.cf, or None if either file is missing or inaccessible.
+
+    A ctime reflects changes of content, owner and mode.
+    """
     try:
         return [os.stat(directory / name).st_ctime_ns for name in ("main.cf", "master.cf")]
     except OSError:
@@ -312,7 +318,10 @@ def postconf(*arguments: str, directory: str | os.PathLike[str] | None = None) -
 
 
 def look_up(key: str, table: str, directory: Path) -> str | None:
-    """Look up a key with `postmap`. Return an empty string if it finds nothing, and None if it cannot be run."""
+    """Look up a key in a table with `postmap`.
+
+    Returns an empty string if it finds nothing, and None if `postmap` cannot be run or times out.
+    """
     command = [find("postmap") or "postmap", "-c", str(directory), "-q", key, table]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=POSTCONF_SECONDS, check=False)
@@ -384,7 +393,7 @@ def split_entry(kind: str, line: str) -> tuple[str, str]:
 
 
 def referenced_name(item: str) -> str:
-    """Return the name if the whole item is `$name` or `${name}`, and an empty string otherwise."""
+    """Return the name if the whole item is `$name`, `${name}` or `$(name)`, and an empty string otherwise."""
     found = _REFERENCE.fullmatch(item)
     return "".join(found.groups("")) if found else ""
 

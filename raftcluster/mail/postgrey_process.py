@@ -19,7 +19,7 @@ Options = dict[str, list[str]]
 def running_postgreys() -> Iterator[tuple[str, Options]]:
     """Yield the process id and the options of each running postgrey.
 
-    Any user can give a process that name, so it counts only under a system account or the caller's own.
+    Any user can name a process `postgrey`, so only processes of a system account or of the calling user count.
     """
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):

@@ -54,7 +54,7 @@ def is_restriction(word: str) -> bool:
 
 
 def is_action(text: str, classes: Collection[str]) -> bool:
-    """Return True if Postfix can use `text` as the result of an access table, at a site with these classes."""
+    """Return True if Postfix accepts `text` as the result of an access table, given the site's restriction classes."""
     return not action_fault(text, classes, final_words=())
 
 

@@ -1,6 +1,7 @@
 """Types of the dicts that the mail features' calls return to workers and clients.
 
-Where the node itself returns a record class, that class documents the fields, and a test keeps the two in sync.
+Where the node's own method returns an instance of a class instead, that class documents the fields, and a test keeps
+the two in sync.
 """
 
 from typing import Literal, TypedDict

@@ -1,4 +1,4 @@
-"""Sanitizing of sender-controlled strings, so that they are safe to log and display."""
+"""Helpers that make sender-controlled strings safe to log and display."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 MAILLOG_TEXT: Final = 1_000
-"""Number of characters to which a logged or displayed value is truncated."""
+"""Maximum number of characters that are kept of a logged or displayed value."""
 
 _UNSEEN: Final = re.compile("[\u00ad\u061c\u200b\u200e\u200f\u2060-\u2064\ufeff]")
 """Invisible hints for line breaks and direction, which occur in ordinary mail and which mail clients do not show."""
@@ -15,7 +15,10 @@ _HARMFUL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u206f\ud80
 
 
 def cut(value: object) -> str:
-    """Convert a value to a string of at most `MAILLOG_TEXT` characters."""
+    """Convert a value to a string of at most `MAILLOG_TEXT` characters.
+
+    A falsy value, such as None or 0, becomes the empty string.
+    """
     if type(value) is str and len(value) <= MAILLOG_TEXT:
         return value
     if not value:
@@ -25,7 +28,7 @@ def cut(value: object) -> str:
 
 
 def printable(given: str | bytes) -> str:
-    """Return the text with escapes for invalid bytes and for characters that hide or reorder text."""
+    """Truncate the text as `cut` does, and escape invalid bytes and unprintable characters."""
     text = cut(given)
     return text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
 

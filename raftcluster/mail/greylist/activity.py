@@ -25,9 +25,9 @@ from raftcluster.status import Deferral, Rates, WaitingRow
 ACTIVITY_SECONDS: Final = 310
 """How long per-second counts are kept: enough for five minutes of ten-second averages."""
 ACTIVITY_DEFERRALS: Final = 100
-"""Number of recent deferrals that the status page lists."""
+"""Maximum number of recent deferrals that the status page lists."""
 ACTIVITY_PASSES: Final = 1_000
-"""Number of recent passes that are kept in order to remove their deferrals from the status page."""
+"""Number of recent passes that are kept, so that the status page can omit deferrals whose mail has since passed."""
 ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
 """Time without a retry after which deferred mail counts as abandoned, as in the report."""
 
@@ -45,7 +45,7 @@ class LatestChecks(TypedDict):
     passes: list[tuple[int, float]]
     """(envelope hash, seconds since it passed) for each passed mail."""
     horizon: float
-    """The age beyond which passes are forgotten."""
+    """How many seconds back `passes` is known to be complete."""
 
 
 class Activity:
@@ -94,7 +94,10 @@ class Activity:
             self._add_to_second(int(now), len(mails), deferred)
 
     def add_undecided(self, action: str, reason: str, is_degraded: bool, count: int, *, is_before_start: bool) -> None:
-        """Count verdicts that a worker issued on its own. Their mails and times are unknown, so rates omit them."""
+        """Count verdicts that a worker issued without the node.
+
+        Their mails and times are unknown, so they are not included in the rates.
+        """
         with self._lock:
             self._counts[action, reason, is_degraded] += count
             if is_before_start and is_degraded:
@@ -135,7 +138,7 @@ class Activity:
         )
 
     def rates(self) -> Rates:
-        """Return the `checks` and `deferrals` in each of the last complete seconds, oldest first."""
+        """Return the number of `checks` and `deferrals` per second for the last `ACTIVITY_SECONDS`, oldest first."""
         with self._lock:
             first = int(self._clock()) - ACTIVITY_SECONDS
             seconds = list(self._seconds)
@@ -175,9 +178,9 @@ class Activity:
 def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
     """Return the deferrals whose mail has not passed at any member since, newest first.
 
-    `latest` maps each member's name to its result of `Activity.latest`.
-
-    A deferral that is older than some member's horizon for passes is omitted, because the mail may have passed there.
+    `latest` maps each member's name to its result of `Activity.latest`. A deferral that is older than some member's
+    `horizon` is omitted, because that member may have let the mail pass and no longer remember it. At most
+    `ACTIVITY_DEFERRALS` are returned.
     """
     horizon = min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values())])
     attempts: list[tuple[float, int, WaitingRow | None]] = []
@@ -194,7 +197,7 @@ def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
 
 
 def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRow]) -> float:
-    """Return the length, in seconds, of the recent period for which the result of `waiting_senders` is complete."""
+    """Return how many seconds back `waiting`, the result of `waiting_senders`, is known to be complete."""
     lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
     cuts = [max(ages) for ages in lists if len(ages) >= ACTIVITY_DEFERRALS]
     return min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])

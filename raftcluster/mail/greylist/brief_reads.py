@@ -1,4 +1,4 @@
-"""Short timeouts for the reads of changed settings, lists or allowed clients that checks wait for.
+"""Short timeouts for the table reads that block a check: those of changed settings, lists or allowed clients.
 
 Other checks queue behind such a read on the policy server's thread. The read therefore times out quickly, and if the
 tick thread hangs, only the first read waits for it. Checks then continue with the previously read values.
@@ -22,13 +22,16 @@ class BriefReads:
     """A circuit breaker around the reads that checks wait for. Thread-safe."""
 
     def __init__(self, call_soon: Callable[[Callable[[], None]], None] = lambda work: work()) -> None:
-        """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
+        """Create the breaker. `call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
         self._call_soon = call_soon
         # True from a failed read until the tick thread's next turn.
         self._is_suspended = False
 
     def run(self, read: Callable[[float], T]) -> T:
-        """Return `read(deadline)`. Raises `Unavailable` immediately while the tick thread is known to be stuck."""
+        """Call `read` with `BRIEF_READ_SECONDS` as its timeout, and return its result.
+
+        After a read has raised `Unavailable`, further calls raise it immediately until the tick thread runs again.
+        """
         if self._is_suspended:
             raise Unavailable("the node does not answer", subject="node", remedy="ask again")
         try:

@@ -55,7 +55,10 @@ _ERRORS_OF_WORKERS: Final = (
     errors.Excluded,
 )
 _REASONS_OF_WORKERS: Final = frozenset(["authenticated", *(error.code for error in _ERRORS_OF_WORKERS)])
-"""Reasons accepted from workers. Any other counts as `unavailable`, because each reason creates a metric series."""
+"""The verdict reasons that workers may report.
+
+Any other reason counts as `unavailable`, because each distinct reason creates a metric series.
+"""
 
 
 class DecisionLog(Protocol):
@@ -150,7 +153,7 @@ class GreylistExtension(Extension, Rewindable):
         self._log.decided_many(mails, verdicts, source)
 
     def count_undecided(self, counts: Value, since: Value) -> None:
-        """Count the verdicts that a worker issued on its own. `since` is the time of the first one.
+        """Count the verdicts that a worker issued without this node. `since` is the Unix time of the first one.
 
         Raises `Rejected` for a malformed report.
         """

@@ -50,7 +50,10 @@ class CheckProbe(Background):
         self._answered = threading.Event()
 
     def counts(self) -> CheckCounts:
-        """Return the outcomes of all checks and probes since startup. Start probing if another check has failed."""
+        """Return the outcome counts of all checks and probes since startup.
+
+        Starts probing if a check has failed since the previous call.
+        """
         decided, degraded = self._activity.decided()
         if degraded != self._degraded:
             self._degraded = degraded

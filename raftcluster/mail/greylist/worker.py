@@ -144,6 +144,7 @@ class WorkerGreylist(RemoteGreylist):
         Raises:
             Rejected: An argument has the wrong type. The callback is then not called.
             Unavailable: The worker is closed, or too many of its calls are pending. The callback is then not called.
+            FrameError: The check is too large to be sent. The callback is then not called.
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
@@ -259,7 +260,10 @@ class WorkerGreylist(RemoteGreylist):
         return self._without_node(connection, _to_mail(fields), value)
 
     def _without_node(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
-        """Return the fallback verdict for a check that the node did not decide. Raise if the node would refuse it."""
+        """Return the fallback verdict for a check that the node did not decide.
+
+        Raises `error` if the cluster has no greylist, and `Rejected` if the mail is invalid.
+        """
         if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no greylist.
             raise error
         check_valid(mail)

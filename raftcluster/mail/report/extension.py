@@ -18,7 +18,7 @@ WEB_REPORT_SECONDS: Final = 300.0
 
 
 PERIOD_DAYS: Final = (1, 7)
-"""The periods for which the page offers a report."""
+"""The periods, in days, for which the status page offers a report."""
 
 
 class ReportExtension(Extension):

@@ -69,7 +69,7 @@ class DelayedRow(MailRow):
 
 
 class StoppedRow(MailRow):
-    """A client whose mail never came back after being deferred, with the latest such mail."""
+    """A client whose deferred mail never came back. The address fields describe its latest such mail."""
 
     origin: str
     mails: int

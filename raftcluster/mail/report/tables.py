@@ -169,7 +169,10 @@ def _envelope(mail: FirstAttempt) -> tuple[str, str, str]:
 
 
 def _shown(text: str) -> str:
-    """Escape control and direction codes in a sender's text. Shorten a long one in the middle, to keep its domain."""
+    """Make sender-controlled text safe to display, by escaping its unprintable characters.
+
+    Long text is shortened in the middle, so that the domain of an address stays visible.
+    """
     if len(text) > CELL_CHARACTERS:
         text = f"{text[: CELL_CHARACTERS // 2]}...{text[-CELL_CHARACTERS // 2 :]}"
     return "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in text)

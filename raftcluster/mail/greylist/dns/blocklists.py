@@ -10,7 +10,7 @@ from raftcluster.mail.greylist.dns.facts import ClientAddress
 
 ALWAYS_LISTED: Final = "2.0.0.127"
 NEVER_LISTED: Final = "1.0.0.127"
-"""The two standard test entries of a blocklist, reversed as they appear in front of its zone."""
+"""Test entry that a blocklist must not list, in reversed form. `ALWAYS_LISTED` is the one that it must list."""
 
 _REFUSAL: Final = re.compile(r"127\.255\.255\.[0-9]+|127\.0\.0\.(?:1|255)")
 _KEY: Final = re.compile(r"(?<![\w-])(?=[a-z]*[0-9])[a-z0-9]{20,}(?=\.)|(?<![\w-])[a-z]{26}(?=\.)", re.IGNORECASE)
@@ -22,7 +22,10 @@ def entry_of(client: ClientAddress) -> str:
 
 
 def is_listing(addresses: Iterable[str]) -> bool:
-    """Return True if an answer lists the client. A refusal does not, nor does an address outside 127.0.0.0/8."""
+    """Return True if a blocklist's answer means that the client is listed.
+
+    Refusal codes and addresses outside 127.0.0.0/8 do not count.
+    """
     return any(each.startswith("127.") and not _REFUSAL.fullmatch(each) for each in addresses)
 
 

@@ -1,4 +1,4 @@
-"""The DNS questions that a check asks about a mail, and the answers that the node knows without a lookup."""
+"""Builds the DNS questions for a check, and provides the SPF results that are known without a lookup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftcluster.mail.greylist.request import NO_FINDINGS, Findings
 from raftcluster.mail.text import cut
 
 SPF_REPEATED: Final = 10_000
-"""Minimum number of SMTP transactions that are remembered as rechecked. A transaction lasts only seconds."""
+"""Minimum number of recent SMTP transactions that `note_repetition` remembers. A transaction lasts only seconds."""
 
 _CLIENTS_KEPT: Final = 16_384
 _POOLS_KEPT: Final = 4_096
@@ -38,7 +38,11 @@ class DnsChecks:
         self._repeated = (set[int](), set[int]())
 
     def findings(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[Findings]:
-        """Return each valid mail's findings from the compiled SPF records: its pool, or `is_spf_open`. Never blocks."""
+        """Return the findings for each mail, using only SPF records that are already compiled. Never blocks.
+
+        The findings name the mail's SPF pool, or have `is_spf_open` set if DNS must be consulted after a deferral. They
+        are empty if SPF makes no difference to the mail.
+        """
         if current.settings.spf == "off":
             return [NO_FINDINGS] * len(mails)
         cached = self._after_pass
@@ -74,15 +78,15 @@ class DnsChecks:
                 self._repeated = (set(), newer)
 
     def question_about_sender(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the question whose answer may show that the sender is forged, if there is one."""
+        """Return the SPF question that may reveal a forged sender, or None if no lookup is needed or possible."""
         return None if mail.spf_pass else self._question(settings, mail, spf=True, dnsbl=False)
 
     def question_about_client(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the question whose answer may show that the client is on a blocklist, if there is one."""
+        """Return the blocklist question about the client, or None if no lookup is needed or possible."""
         return self._question(settings, mail, spf=False, dnsbl=True) if settings.dnsbl else None
 
     def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the question whose answer may shorten the wait, if there is one."""
+        """Return the SPF and blocklist question that may shorten a deferred mail's wait, or None if there is none."""
         return self._question(settings, mail, spf=True, dnsbl=True)
 
     def facts(self, question: DnsQuestion) -> DnsFacts:
@@ -110,7 +114,8 @@ def _findings_after_pass(
 ) -> Findings:
     """Return the findings about a client that passes SPF.
 
-    `is_spf_open` is set whenever reviewing a deferral could do more than assign the mail to its pool.
+    `is_spf_open` is set if a deferral needs a full DNS review: blocklists are configured, or SPF may let the mail pass
+    without a wait.
     """
     settings = current.settings
     mail = Mail(client, name, "", "", None)
@@ -139,7 +144,7 @@ def _client_to_ask_about(nameservers: Nameservers, client: str) -> ClientAddress
 def spf_sender(mail: Mail) -> tuple[str, str]:
     """Return the local part and the ASCII domain of the address that SPF checks (RFC 7208, 2.4).
 
-    Both are empty if the address has no domain.
+    Both are empty if the address has no domain, or if its domain is a single label or an address literal.
     """
     sender = mail.sender if isinstance(mail.sender, str) else mail.sender.decode("utf-8", "replace")
     local, at, domain = (f"postmaster@{cut(mail.helo)}" if sender in ("", "<>") else sender).rpartition("@")

@@ -31,9 +31,9 @@ class SpfResult(NamedTuple):
     Empty if SPF was not looked up.
     """
     named_as: Literal["", "host", "range"] = ""
-    """Whether the record lists a passing client as a single host or within a range.
+    """Whether the record lists a passing client as a single `host` or within a `range`.
 
-    It is empty if the record might let any client pass, as `+all` does.
+    Empty if the client does not pass, or if the record might let any client pass, as `+all` does.
     """
     domains: tuple[str, ...] = ()
     """The domains whose records led to the match. The sender's comes first, followed by those that it includes."""
@@ -56,8 +56,8 @@ class CompiledSpf(NamedTuple):
 
 @dataclass(slots=True)
 class DnsFacts:
-    """The facts about one client, filled in as the answers arrive."""
+    """The DNS results for one check, filled in as the answers arrive."""
 
     spf: SpfResult = SpfResult()  # noqa: RUF009 (immutable)
     listed_by: str = ""
-    """A DNSBL that lists the client."""
+    """The zone of a blocklist that lists the client, or an empty string."""

@@ -27,7 +27,7 @@ _RESERVED: Final = re.compile(
     r"(^|\.)(example(\.com|\.net|\.org)?|test|invalid|localhost|localdomain|local|internal|onion|alt|home\.arpa)\.?$",
     re.IGNORECASE,
 )
-"""Names that the public DNS does not have, or from which no mail comes."""
+"""Matches reserved names, which do not exist in the public DNS or do not send mail."""
 
 
 class Nameservers(NamedTuple):
@@ -62,11 +62,17 @@ class Nameservers(NamedTuple):
             return ()
 
     def may_ask_for(self, name: str) -> bool:
-        """Return False for a reserved name, unless the operator has chosen the servers."""
+        """Return whether DNS may be queried for this name.
+
+        A reserved name is looked up only if the operator has chosen the servers.
+        """
         return bool(self.addresses) or not _RESERVED.search(name)
 
     def may_ask_about(self, client: ClientAddress) -> bool:
-        """Return False for a private or reserved address, unless the operator has chosen the servers."""
+        """Return whether DNS may be queried about this client.
+
+        A private or reserved address is looked up only if the operator has chosen the servers.
+        """
         return bool(self.addresses) or client.is_global
 
 

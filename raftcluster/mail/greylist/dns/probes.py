@@ -36,7 +36,7 @@ class Probes:
     def __init__(self, nameservers: Nameservers) -> None:
         self.resolver = CachingResolver(nameservers, self.test_servers)
         self.silence = ""
-        """The reason why no name server works; empty while one does."""
+        """The alarm text while no name server works, and an empty string otherwise."""
         self._is_in_doubt = False
         self._testing: asyncio.Task[None] | None = None
         # The problem that each zone's last test found, or an empty string.
@@ -80,7 +80,10 @@ class Probes:
         return any(each in self.resolver.failing for each in self.resolver.nameservers.servers()[:1])
 
     def note_answer(self, zone: str, addresses: list[str]) -> None:
-        """Record an answer if it is a refusal, because a list that is over quota may still answer its test entries."""
+        """Record a blocklist's answer to a check's query, if that answer is a refusal.
+
+        Probes alone would miss this, because a list whose quota is exceeded may still answer for its test entries.
+        """
         if code := blocklists.refusal(addresses):
             self._refusals[zone] = (time.monotonic() + limits.DNSBL_TEST_SECONDS, _REFUSED.format(code))
 

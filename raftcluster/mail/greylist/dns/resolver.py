@@ -25,7 +25,7 @@ from raftcluster.mail.greylist.dns.wire import DnsAnswer, is_reply, is_truncated
 DNS_NEXT_SERVER_SECONDS: Final = 0.2
 """How long to wait for a name server before also querying the next one. Does not apply to blocklist queries."""
 DNS_QUERY_SECONDS: Final = 5.0
-"""Timeout for one query. A failed query is not retried for the same length of time."""
+"""Timeout for a query to one server. Also how long a failed lookup is cached before it can be retried."""
 DNS_CACHE_BYTES: Final = 8_192 * KIB
 """Maximum size of the answer cache, about 10,000 answers."""
 
@@ -37,7 +37,7 @@ Texts = list[str] | None
 
 
 Key = tuple[str, str]
-"""A lowercase name without a trailing dot, and a record type."""
+"""A cache key: a lowercase name without a trailing dot, and a record type."""
 
 
 _Outcome = tuple[Server | None, DnsAnswer | None]
@@ -127,7 +127,10 @@ class CachingResolver:
         return answer
 
     async def _ask_servers(self, name: str, kind: str, patience: float | None) -> _Outcome:
-        """Query the servers in order. After `patience` seconds, also query the next; with None, only on failure."""
+        """Query the servers in order until one answers.
+
+        The next server is queried when the previous one fails, or after `patience` seconds unless that is None.
+        """
         try:
             question = to_question(os.urandom(2), name, kind)
         except ValueError:

@@ -13,7 +13,7 @@ from raftcluster.mail.greylist.machine.settings import Settings
 
 
 def objection(facts: DnsFacts) -> str:
-    """Return the reason to distrust a client, or an empty string."""
+    """Return why DNS makes a mail suspect (a blocklist entry or an SPF failure), or an empty string."""
     if facts.listed_by:
         return f"{facts.listed_by} lists the client"
     if facts.spf.result in ("fail", "softfail"):
@@ -31,9 +31,10 @@ def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
 
 
 def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
-    """Return True if SPF vouches for a client whose suspicious name kept it from passing as a correspondent.
+    """Return True if the mail should be rechecked as a possible reply from a correspondent.
 
-    A bot gains nothing here by publishing its own SPF record.
+    That is the case if the client's suspicious name ruled this out at first, but the client passes SPF and is on no
+    blocklist. A bot gains nothing here by publishing its own SPF record.
     """
     is_vouched = facts.spf.result == "pass" and not facts.listed_by
     return (

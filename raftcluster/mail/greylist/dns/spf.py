@@ -35,7 +35,7 @@ Networks that do not contain the client do not count.
 SPF_MACROS: Final = 12
 """Maximum number of macros in an evaluation, since each may expand to a whole address. Exceeding it is a permerror."""
 SPF_CLIENT_NAMES: Final = 2
-"""Number of the client's names that the `ptr` mechanism tries. The rest are ignored, since the client controls them."""
+"""Number of the client's reverse DNS names that `ptr` tries. Limited because the client controls them."""
 
 
 WIDEST: Final = {4: 13, 6: 32}
@@ -162,7 +162,10 @@ def number_of(address: str) -> int:
 
 
 def named_pass(version: int, prefix: int, domains: tuple[str, ...]) -> SpfResult:
-    """Return the SPF result for a client in a network that the last of `domains` permits."""
+    """Return the SPF pass for a client in a network with this prefix length, which the last of `domains` permits.
+
+    The network counts as a host or a range, depending on its size. One that is wider than `WIDEST` counts as neither.
+    """
     if prefix < WIDEST[version]:
         return SpfResult("pass")
     return SpfResult("pass", "range" if prefix <= NARROWEST[version] else "host", domains)
@@ -214,9 +217,10 @@ async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo:
 
 
 async def ranges(resolver: Resolver, domain: str) -> list[str]:
-    """Return the networks that a domain's record and its includes permit with `ip4` and `ip6`, or raise `Unavailable`.
+    """Return the networks that a domain's SPF record and its includes permit with `ip4` and `ip6`.
 
-    Terms after a non-pass term are omitted, because that term may overlap them.
+    Networks wider than `WIDEST` are omitted. So are terms after a non-pass term, because that term may overlap them.
+    Raises `Unavailable` if a record cannot be read, or if there are too many includes.
     """
     found: set[str] = set()
     names = [domain]

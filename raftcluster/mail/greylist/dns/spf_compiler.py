@@ -55,7 +55,7 @@ class _Record(NamedTuple):
 
 
 class _Range(NamedTuple):
-    """The result for the addresses from `first` to `last` inclusive, unless an earlier range contains them."""
+    """An inclusive range of addresses with its SPF result. Where ranges overlap, the earlier one wins."""
 
     first: int
     last: int
@@ -82,7 +82,7 @@ class Compiler:
         self.end = time.monotonic() + limits.SPF_SECONDS
         """The `time.monotonic()` deadline for the compilation and any subsequent evaluation."""
         self.expires = math.inf
-        """When the first of the DNS answers used expires, by `time.monotonic()`."""
+        """The earliest expiry time of the DNS answers used so far, by `time.monotonic()`."""
 
     async def compile(self, domain: str) -> CompiledSpf:
         """Compile the records of a domain, whose name must be in lower case."""
@@ -111,7 +111,7 @@ class Compiler:
         return 600 + 200 * len(self._ranges) + sum(200 + len(name) for name, _ in self._answers)
 
     async def query(self, name: str, kind: str) -> Texts:
-        """Answer a query for a subsequent evaluation, reusing the compiler's answers so that none is sent twice."""
+        """Resolve a query for `spf.evaluate`, reusing the compiler's answers so that no query is sent twice."""
         answer = self._answers.get((name.lower().rstrip("."), kind))
         if answer is None:
             return await self._resolver.query(name, kind)
@@ -219,7 +219,10 @@ class Compiler:
         return (term.arg or domains[-1]).lower().rstrip(".")
 
     async def _ask(self, name: str, kind: str) -> list[str]:
-        """Return the DNS records of a name. A query is sent only while the compiler's own client has no result."""
+        """Return the DNS records of a name, or raise `_StopCompiling`.
+
+        Once the client that triggered the compilation has matched, only cached answers are used.
+        """
         self._questions += 1
         if self._questions > limits.SPF_QUESTIONS:
             raise _StopCompiling
@@ -289,6 +292,6 @@ def _max_overlap(ranges: list[tuple[int, int]]) -> int:
 
 
 _cached_parse_record: Final = lru_cache(_PARSER_CACHE_SIZE)(_parse_record)
-"""Cached, because many domains include the same few records."""
+"""`_parse_record` with a cache, because many domains include the same few records."""
 _cached_parse_terms: Final = lru_cache(_PARSER_CACHE_SIZE)(spftrace.parse)
-"""Cached, because many records are identical once their networks are removed."""
+"""`spftrace.parse` with a cache, because many records are identical once their networks are removed."""

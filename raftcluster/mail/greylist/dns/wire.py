@@ -87,10 +87,10 @@ def is_reply(question: bytes, message: bytes) -> bool:
 
 
 def to_answer(question: bytes, message: bytes) -> DnsAnswer | None:
-    """Parse the answer in a message.
+    """Parse a server's reply to a query.
 
-    Return None if the server failed or refused, if it does not offer recursion, or if the message is not a reply to the
-    query.
+    Returns None if the server failed or refused, if it sent a referral or an empty reply that proves nothing (see
+    `_proves_absence`), or if the message is malformed or not a reply to the query.
     """
     if not is_reply(question, message):
         return None

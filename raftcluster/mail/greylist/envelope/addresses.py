@@ -51,9 +51,9 @@ def recipient_forms(recipient: str | bytes) -> RecipientForms:
 
 
 def simple_sender(sender: str | bytes) -> bytes:
-    """Return the lowercased address if that is its normal form and it has no other forms, or else empty bytes.
+    """Fast path for the many senders whose address needs no normalization except lowercasing.
 
-    This fast path covers many senders.
+    Returns the lowercased address, or empty bytes if the address may have other forms.
     """
     address = (sender.encode("ascii", "replace") if isinstance(sender, str) else sender).lower()
     return address if len(address) <= ADDRESS_BYTES and _SIMPLE.fullmatch(address) else b""
@@ -79,7 +79,7 @@ def plain_sender(given: str | bytes, normal: bytes) -> bytes:
 
 
 def service_of(sender: bytes) -> bytes:
-    """Return a plain sender address with its per-message identifiers replaced by `#`.
+    """Replace the per-message identifiers in a sender's `plain_address` with `#`.
 
     The last two labels of the domain are never replaced.
     """
@@ -99,7 +99,7 @@ def service_of(sender: bytes) -> bytes:
 
 
 def mailbox_of(address: bytes) -> bytes:
-    """Return a local user's plain address without its extension."""
+    """Return a local user's `plain_address` without its `+extension`."""
     local, at, domain = plain_address(address).rpartition(b"@")
     return (local.partition(b"+")[0] or local) + at + domain
 

@@ -60,13 +60,16 @@ def depends_on_address(name: str | None) -> bool:
 
 
 def is_access_line(name: str | None) -> bool:
-    """Return True for a dynamic or residential name with a word such as `dsl`, where no mail server is expected."""
+    """Return True if the name has a word such as `dsl`, which marks a dynamic or residential connection."""
     return bool(_ACCESS.search(_split_name(name)[0]))
 
 
 @lru_cache(maxsize=_NAMES_KEPT)
 def must_wait_longer(name: str) -> bool:
-    """Return True for a dynamic or residential name, unless it also suggests a server, as `static` or `mail` do."""
+    """Return True if a client with this name has to wait for `access_line_delay`.
+
+    That applies to a dynamic or residential name, unless it also suggests a server, as `static` or `mail` do.
+    """
     host = _split_name(name)[0]
     return is_access_line(name) and not ("static" in host or _RENTED.search(host) or _MAIL.search(host))
 
@@ -133,7 +136,10 @@ def _has_address(host: str, client: str) -> bool:
 
 
 def _is_below_private_suffix(name: str) -> bool:
-    """Return True if a domain is under a private entry of the Public Suffix List, not a registry's like `co.uk`."""
+    """Return True if a domain is under a private suffix of the Public Suffix List, such as a cloud provider's.
+
+    Suffixes of registries, such as `co.uk`, do not count.
+    """
     return name.count(".") > 1 and _suffixes(only_icann=True).privatesuffix(name) != name
 
 

@@ -57,7 +57,7 @@ def to_ascii_address(address: bytes) -> bytes:
 
 
 def spellings_of(name: str) -> list[str]:
-    """Return the distinct spellings of an address or domain: as given, then with an ASCII and a Unicode domain."""
+    """Return the distinct spellings of an address or domain: as given, with an ASCII domain, and with a Unicode one."""
     local, at, domain = name.rpartition("@")
     if domain.isascii() and "xn--" not in domain.lower():
         return [name]

@@ -1,6 +1,6 @@
 """The built-in exemptions listed in `exemptions.toml`, and the test for suspicious clients.
 
-Nothing here needs a lookup.
+None of these tests needs a DNS lookup.
 """
 
 from __future__ import annotations

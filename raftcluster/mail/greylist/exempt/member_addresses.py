@@ -1,8 +1,8 @@
 """Tracks the addresses of the other members, whose mail is not greylisted.
 
-A backup MX relays mail that has already waited there. Deferring it again would stop no spam, since a member retries. An
-arbiter relays no mail, but only its hello message identifies it, so a member counts only once it has connected to this
-node.
+A backup MX relays mail that has already waited there. Deferring it again would stop no spam, since a member retries.
+Arbiters relay no mail and are not exempt. Only its hello message shows whether a member is an arbiter, so a member
+becomes exempt only once it has connected to this node.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftcluster.transport import sockets
 LOOK_UP_SECONDS: Final = 300.0
 """Interval at which the members' host names are resolved. They are also resolved after each membership change."""
 RETRY_SECONDS: Final = 1.0
-"""Polling interval while waiting for the first link with a member."""
+"""Polling interval while some member has not yet connected to this node."""
 
 
 class MemberAddressWatcher(Background):

@@ -103,14 +103,17 @@ class Explainer:
         return True
 
     def _facts_behind(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
-        """Return the DNS facts for a deferred mail whose check needed no lookup because its SPF result was known."""
+        """Return the DNS facts for a deferred mail whose dry run made no lookup, as when its SPF result was cached."""
         if self.dns is None or not explanation["seconds_left"]:
             return DnsFacts()
         question = self.dns.question_after_deferral(settings, mail)
         return DnsFacts() if question is None else self.dns.facts(question)
 
     def _read_records(self, consistency: Consistency, is_cut_off: bool, request: CheckRequest) -> dict[str, Value]:
-        """Return the explanation that follows from the records, or from `on_unavailable` if the node `is_cut_off`."""
+        """Explain a request from the records.
+
+        With `is_cut_off` the node has no quorum, and the explanation follows the setting `on_unavailable`.
+        """
         current = request.current
         is_alone = not current.replicate or (is_cut_off and current.settings.on_unavailable == "local")
         own = Own()

@@ -51,7 +51,10 @@ def is_database(path: Path) -> bool:
 
 
 def to_dump(files: list[Path]) -> Iterator[str]:
-    """Dump databases from one directory, without modifying it, and yield the lines. Raises `OSError` or `Rejected`."""
+    """Yield the lines of a dump of these databases, which must be in the same directory.
+
+    The original files are not modified. Raises `OSError` or `Rejected`.
+    """
     with TemporaryDirectory(prefix="raftcluster-") as copy:
         for file in files:
             shutil.copyfile(file, Path(copy, file.name))
@@ -71,7 +74,7 @@ def to_dump(files: list[Path]) -> Iterator[str]:
 
 
 def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values in one or more dumps, made with or without `-p`."""
+    """Yield the keys and values in the output of one or more runs of `db_dump`, with or without `-p`."""
     decode: Callable[[str], bytes] = bytes.fromhex
     key = None
     is_data = False

@@ -40,12 +40,12 @@ class Inventory:
     triplets: Spool[tuple[str, bytes, bytes, TripletHistory]] = field(default_factory=Spool)
     """(client, sender, recipient, history) for each triplet."""
     inherited: Spool[tuple[bytes, TripletHistory]] = field(default_factory=Spool)
-    """Records that are not triplets, with their keys under `scheme`."""
+    """(key, history) for each record that cannot be converted to a triplet. The keys follow `scheme`."""
     scheme: KeyScheme | None = None
     clients: Spool[tuple[str, int, bool, float]] = field(default_factory=Spool)
-    """(client, number of passes, whether they exempt it, time of the last pass) for each client."""
+    """(client, number of passes, whether it is exempt, time of the last pass) for each client."""
     settings: dict[str, Value] = field(default_factory=dict)
-    """The settings that the operator has chosen."""
+    """The settings that the operator chose explicitly in the previous greylister."""
     defaults: dict[str, Value] = field(default_factory=dict)
     """The previous greylister's defaults, which applied to the settings that the operator has not chosen."""
     lists: list[tuple[Path, str]] = field(default_factory=list)
@@ -98,7 +98,10 @@ def to_time(text: str) -> float:
 
 
 def to_client(text: str) -> str:
-    """Expand three IPv4 octets or four IPv6 groups to a network. Any other string is returned unchanged."""
+    """Expand a partial address, three IPv4 octets or four IPv6 groups, to a network in CIDR notation.
+
+    Any other string is returned unchanged.
+    """
     if text.count(".") == 2 and "/" not in text:
         return f"{text}.0/24"
     return f"{text}::/64" if text.count(":") == 3 and "::" not in text else text

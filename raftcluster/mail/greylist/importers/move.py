@@ -35,7 +35,10 @@ from raftcluster.mail.postfix.moving_in import move_lines
 _MOVE_SHARE: Final = 0.4
 """Fraction of the time that the migration's commands may use, so that most checks are not delayed."""
 _LONGEST_REST_SECONDS: Final = 0.15
-"""Maximum pause between commands. A slower command spent most of its time waiting for the network or the disk."""
+"""Maximum pause between two commands.
+
+A command that is slow enough to reach this limit spent most of its time waiting for the network or the disk.
+"""
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
@@ -163,7 +166,7 @@ def _put_and_rest(put: Callable[..., list[int]], *arguments: Value) -> list[int]
 
 
 class _Move:
-    """Applies a migration's changes to the cluster. A rejected setting or list file is skipped, and is not fatal."""
+    """Applies a migration's changes to the cluster. A rejected setting or list file is reported and skipped."""
 
     def __init__(self, greylist: Any, found: Inventory, dry_run: bool, origin: dict[str, str]) -> None:
         self._greylist = greylist
@@ -208,7 +211,10 @@ class _Move:
             rows.drop_inherited()
 
     def take_records(self, rows: InventoryRows, description: str) -> int:
-        """Merge the records and clients. Return how many were skipped because the cluster had forgotten them."""
+        """Merge the records and clients into the cluster's tables.
+
+        Returns how many were skipped because an earlier `forget` covers them.
+        """
         api = self._greylist.records
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighboring keys share pages of the table, and neighboring times share rows of the expiry index.

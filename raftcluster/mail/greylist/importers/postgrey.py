@@ -25,7 +25,7 @@ _TRIPLET: Final = re.compile(rb"([0-9a-f.:]+)(/32|/128)?/(|[^@]*@[^/]*|[^/]*)/(.
 _VALUE: Final = re.compile(rb"(\d{1,11}),(\d{1,11})(?:,.*)?")
 _HASH: Final = re.compile(rb"[0-9a-f]{40}")
 _PASSES_MAX: Final = 10**8
-"""Threshold from which the first number of a row is a timestamp rather than a count of passes."""
+"""Threshold for the first number of a row. Below it, the number may be a count of passes rather than a timestamp."""
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:
@@ -106,9 +106,10 @@ def _take_client(key: bytes, passes: int, last: int, found: Inventory) -> None:
 
 
 def _whitelists(named: list[str], about: str, near: list[Path]) -> list[Path]:
-    """Return the whitelists that the options specify, or else the default ones.
+    """Return the whitelist files that postgrey's options specify, or else the default ones.
 
-    A copy in one of the directories `near` is used for a file that is on another host, or that this user cannot access.
+    If a specified file is missing or inaccessible, as when it is on another host, a file of the same name in one of the
+    directories `near` is used instead.
     """
     if named:
         return [

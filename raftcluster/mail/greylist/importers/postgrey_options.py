@@ -34,7 +34,8 @@ _OF_THE_PROCESS: Final = frozenset(
 def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
     """Return postgrey's options from the file `config`.
 
-    Without one, they come from the running postgrey that uses `source`, or else from the distribution's file.
+    If `config` is None, they come from the running postgrey that uses the database `source`, or else from the
+    distribution's file under /etc.
     """
     if config is None:
         for pid, options in running_postgreys():
@@ -102,7 +103,7 @@ def _from_file(path: Path) -> Options:
 
 
 def _text(value: str) -> dict[str, Value]:
-    """Return the setting `text` for postgrey's reply, without its status code.
+    """Convert postgrey's reply to the setting `text`, dropping its status code.
 
     A reply that links to postgrey's help page is not imported, because it is Debian's choice and not the operator's.
     """
@@ -110,7 +111,7 @@ def _text(value: str) -> dict[str, Value]:
 
 
 def _header(value: str) -> dict[str, Value]:
-    """Return the setting `header` for postgrey's header, without the version and the date."""
+    """Convert postgrey's X-Greylist header to the setting `header`, dropping the version and the date."""
     name, _, text = value.partition(":")
     if name.lower() != "x-greylist":
         raise ValueError(name)

@@ -50,7 +50,10 @@ _SERVER_KEYS: Final = 20_000
 
 
 def from_file(content: IO[bytes]) -> Iterator[Item]:
-    """Yield the string items of all databases in an RDB file. Raises `ValueError` if the rest cannot be read."""
+    """Yield the string items of all databases in an RDB file.
+
+    Raises `ValueError` on reaching a truncated part or a value of an unknown type.
+    """
     file = _Reader(content)
     file.take(9)  # Skip the name and the version of the format.
     expires = None
@@ -109,7 +112,8 @@ class _Reader:
     def take(self, count: int) -> bytes:
         """Consume `count` bytes and return them.
 
-        Return empty bytes if `count` exceeds `BLOCK_BYTES`, since no key or timestamp is that long.
+        If `count` exceeds `BLOCK_BYTES`, the bytes are skipped and the result is empty, since no key or timestamp is
+        that long.
         """
         taken = b""
         for left in range(count, 0, -BLOCK_BYTES):
@@ -128,7 +132,7 @@ class _Reader:
         return int.from_bytes(self.take(4 if first == 0x80 else 8), "big")
 
     def string(self) -> bytes:
-        """Read a string. Return empty bytes if it is compressed, which is never the case for a hash or a time."""
+        """Read a string. A compressed one is skipped and returned as empty; hashes and times are never compressed."""
         first = self.take(1)[0]
         if first < 0xC0:
             return self.take(self._number_from(first))

@@ -60,7 +60,7 @@ class SpooledRows:
 
 
 class InventoryRows:
-    """The table rows for the records of an inventory that are unexpired at cluster time `now`, under `settings`.
+    """Converts the records of an inventory to table rows, omitting those that have expired at cluster time `now`.
 
     Invalid records are marked as skipped in the inventory.
     """

@@ -1,4 +1,4 @@
-"""Helpers that stream a previous greylister's files within size limits, and run its tools."""
+"""Helpers that stream a previous greylister's files within size limits, and run external tools such as `redis-cli`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from raftcluster.internal.limits import MIB
 MOVE_IN_BYTES: Final = 1_024 * MIB
 """Maximum size of a source after decompression: five million triplets in the most verbose format."""
 MOVE_IN_LINES: Final = 20_000_000
-"""Maximum number of lines in a source. Each takes microseconds, so a longer source is rejected before it is parsed."""
+"""Maximum number of lines in a source.
+
+Parsing takes microseconds per line, so a longer source is rejected before it is parsed.
+"""
 MOVE_IN_LINE_BYTES: Final = 17 * MIB
 """Maximum length of a line in a source. mysqldump writes lines of up to 16 MiB."""
 MOVE_IN_OPTIONS_BYTES: Final = 1 * MIB

@@ -24,7 +24,7 @@ _AHEAD: Final = 65_536
 
 
 class _Place:
-    """A cursor over text that arrives in blocks of whole lines. It discards what has been consumed."""
+    """A cursor over text that arrives in blocks of whole lines. Consumed text is discarded."""
 
     def __init__(self, blocks: Iterable[str]) -> None:
         self._blocks = iter(blocks)

@@ -30,7 +30,7 @@ SQLGREY_NONE: Final = b"-undef-"
 """sqlgrey's placeholder for a missing part of the sender's address."""
 _ZBASE32: Final = b"ybndrfg8ejkmcpqxot1uwisza345h769"
 _PART_BYTES: Final = 256
-"""Number of bytes of an address that patterns examine, which bounds their cost. SMTP allows no more."""
+"""Number of bytes of an address that regular expressions examine, which bounds their cost. SMTP allows no more."""
 _PATTERN_PARTS: Final = 100
 """Maximum size of a recipient that is turned into a regular expression, because compiling one is slow.
 
@@ -74,7 +74,10 @@ class KeyScheme(NamedTuple):
         return [at for at, mail in enumerate(mails) if not (isinstance(mail.sender, str) and is_same(mail.sender))]
 
     def keys(self, client: str, sender: str | bytes, recipient: str | bytes) -> list[bytes]:
-        """Return the key for a mail's sender, and then any key that the scheme has for its whole client or domain."""
+        """Return the keys under which this scheme may have stored a mail, most specific first.
+
+        The sender's key comes before any key for the whole client or domain.
+        """
         network = network_of(client, self.network4, self.network6)
         return _KEYS[self.name](
             _Attempt(client, network, b"" if sender in ("<>", b"<>") else to_bytes(sender), to_bytes(recipient))
@@ -93,7 +96,7 @@ def to_setting(schemes: dict[KeyScheme, int]) -> str:
 
 
 def inherited_key(*parts: bytes) -> bytes:
-    """Turn a previous greylister's key into the key of a record, which differs from the key of every triplet."""
+    """Hash a previous greylister's key into a record key that cannot collide with the key of a triplet."""
     return blake2b(b"\0".join(parts), digest_size=KEY_BYTES, person=b"inherited").digest()
 
 
@@ -103,7 +106,10 @@ def _triplet_keys(mail: _Attempt) -> list[bytes]:
 
 
 def _postgrey_keys(mail: _Attempt) -> list[bytes]:
-    """Return the key of postgrey's triplet if its form of the sender differs from ours, as `#@d` for `4711@d` does."""
+    """Return the key of postgrey's triplet, or no key if postgrey normalizes the sender the same way as we do.
+
+    For example, postgrey stores `4711@d` as `#@d`.
+    """
     if not mail.sender[:1].isdigit() and b"=" not in mail.sender:
         return []
     sender = _postgrey_sender(mail.sender)

@@ -55,7 +55,11 @@ class _LookUp:
 def inherited_keys(
     settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings], now: int
 ) -> list[Sequence[bytes]]:
-    """Return the keys to look up for each mail. A mail that must wait gets no keys for a whole client or domain."""
+    """Return the keys to look up for each mail, under the schemes that are still in force at `now`.
+
+    If a mail's findings have `must_wait` set, it gets only the first key of each scheme, and thus none for a whole
+    client or domain.
+    """
     keys: list[Sequence[bytes]] = [()] * len(mails)
     for scheme, end in from_setting(settings.inherited).items():
         if now < end:
@@ -77,7 +81,10 @@ def read_inherited(request: CheckRequest, tables: ReadTables, now: int) -> Recor
 
 
 def _read_passing(key: bytes, keys: Sequence[bytes], tables: ReadTables, now: int) -> list[Record]:
-    """Return the records under `keys` that would let a mail pass, unless its own triplet `key` has passed already."""
+    """Return the records under `keys` that would let a mail pass.
+
+    The result is empty if the mail's own triplet, whose key is `key`, has already passed.
+    """
     passing = []
     for other in keys:
         record = None if other == key else read_record(tables, other)
@@ -92,7 +99,7 @@ class InheritedRecords:
     """Looks up batches of mails in the previous greylister's records. May be called from any thread."""
 
     def __init__(self, host: Host, call_soon: Callable[[Callable[[], None]], None]) -> None:
-        """`call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
+        """Set up the lookups. `call_soon` runs its argument on the tick thread, as `Runtime.call_soon` does."""
         self._host = host
         self._call_soon = call_soon
         # Cluster time of the last lookup, used to tell which schemes have ended.
@@ -159,7 +166,7 @@ class InheritedRecords:
         self._schedule()
 
     def _adopt(self, look_up: _LookUp, ats: list[int]) -> None:
-        """Find the checks at `ats` that pass because of an inherited record, and create records for their triplets."""
+        """Look up the checks at the indexes `ats`, and create a record for each that an inherited record lets pass."""
         with suppress(RaftclusterError):  # The checks themselves deal with a node that cannot read or submit.
             rows = self._host.query(NAME, partial(self._read_rows, look_up, ats))
             look_up.adopted.extend(rows)

@@ -45,7 +45,7 @@ class DeskEntries:
         self._endings = tuple(endings)
 
     def may_have(self, ending: bytes) -> bool:
-        """Return False if there is no entry for any address that ends in this domain."""
+        """Return False if no entry can match a sender with this ending, which is a domain or a whole address."""
         return ending.endswith(self._endings)
 
     def entries(self, sender: bytes) -> list[ListEntry]:
@@ -55,7 +55,7 @@ class DeskEntries:
         return self._by_service.get(service_of(plain_address(sender)), [])
 
     def networks(self, sender: bytes) -> list[str]:
-        """Return the networks from which this sender's mail was let through."""
+        """Return the networks from which the help desk has allowed this sender's mail."""
         return [network for entry in self.entries(sender) for network in desk_networks(entry)]
 
     def has_client(self, sender: bytes, client: str) -> bool:

@@ -21,7 +21,10 @@ LIST_EXPRESSION_STEPS: Final = 1_000
 
 _ANY: Final = "?"
 _ENDING_SIGNS: Final = 10
-"""Number of characters compared at the end of a string. More would rule out few strings, and compile more slowly."""
+"""Number of trailing characters that the suffix prefilter compares.
+
+More would rule out few additional strings, and compile more slowly.
+"""
 _UNKNOWN: Final = "\0" * _ENDING_SIGNS
 """Padding that stands for the unknown beginning of a string."""
 _AUTOMATON_STEPS: Final = 50 * LIST_EXPRESSION_STEPS  # Fits RE2's budget of 8 MiB for one automaton.
@@ -31,9 +34,9 @@ _LEAST_STEPS: Final = 50
 This limits an automaton to 1,000 expressions. RE2 holds the GIL for the 30 ms that it takes to compile them.
 """
 _FEW_AUTOMATA: Final = 2
-"""Up to this number of automata, the literal prefilter is skipped, because it would cost more than it saves."""
+"""Number of automata up to which the literal prefilter is skipped, because it would cost more than it saves."""
 _MANY_AUTOMATA: Final = 16
-"""Above this number of automata, testing all their endings costs more than calling `matching`."""
+"""Number of automata above which `may_match` skips its test, which would cost more than calling `matching`."""
 
 
 def find_problem(pattern: str) -> str:
@@ -77,21 +80,24 @@ def required_ending(pattern: str) -> str:
 
 
 _Group = dict[str, tuple[int, tuple[str, ...]]]
-"""The steps and the required literals of expressions that are to share an automaton."""
+"""Maps each expression that is to be compiled into one automaton to its size in steps and its required literals."""
 
 
 class _Automaton(NamedTuple):
     """Expressions that RE2 tries in one pass."""
 
     steps: dict[str, int]
-    """The steps of each expression."""
+    """The size of each expression, in RE2 program steps."""
     patterns: list[str]
     """The expressions, indexed by their number in the automaton."""
     match: Callable[[bytes], list[int] | None]
     has_ending: Callable[[str], object]
-    """Prefilter on a reversed string. Returns None if the string has no expression's `required_ending`."""
+    """Prefilter that takes a reversed string, and returns None if it lacks every expression's `required_ending`."""
     literals: Filed
-    """The expressions' `required_literals`, or empty. Expressions without any are put in separate automata."""
+    """The index of the expressions' `required_literals`.
+
+    Empty if the expressions have none. Such expressions are kept in separate automata.
+    """
 
 
 class ExpressionSet:
@@ -173,7 +179,10 @@ class ExpressionSet:
         return any(automaton.has_ending(backwards) for automaton in self.automata)
 
     def matching(self, text: str) -> list[str]:
-        """Return the expressions that match a lowercase string. Some may be left over from an earlier set."""
+        """Return the expressions that match a lowercase string.
+
+        The result may include expressions that are no longer in the set, if their automaton was reused.
+        """
         found: list[str] = []
         backwards = text[::-1] + _UNKNOWN
         automata = self.automata

@@ -30,14 +30,14 @@ from raftcluster.mail.greylist.lists.machine import CHANGE_ENTRIES
 LIST_FILE_LINES: Final = 4 * limits.LIST_FILES_ENTRIES
 """Maximum number of lines in a list file, including comments and blank lines."""
 LIST_PART_BYTES: Final = 192 * KIB
-"""Maximum target size of a part of a list file, so that the part fits in an operation.
+"""Upper limit for the target size of one uploaded part, so that the part fits in an operation.
 
-A part ends at the latest with the entry that takes it past this size.
+A part may exceed this size by its last entry.
 """
 
 
 Lists = Any
-"""`GreylistLists`, or its counterpart in another process. Both have `load` and `drop` as methods."""
+"""Type of the `self` of `load` and `drop`: `GreylistLists`, or its proxy in another process."""
 
 
 @draws_one_id
@@ -186,7 +186,10 @@ def _change(what: str, entries: Entries) -> list[Value]:
 
 
 def _parts(entries: Entries, pace: UploadPace) -> Iterator[tuple[FilePart, int]]:
-    """Split entries into parts, and yield each with its size. Sizes follow `pace` as far as the part limit allows."""
+    """Split entries into parts for upload, and yield each part with its size.
+
+    `pace` sets the size, unless larger parts are needed to stay within `LIST_FILE_PARTS`.
+    """
     groups: defaultdict[tuple[str, str], dict[str, str]] = defaultdict(dict)
     for (_, kind, pattern), (effect, comment) in entries.items():
         groups[effect, kind][pattern] = comment

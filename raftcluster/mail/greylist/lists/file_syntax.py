@@ -148,7 +148,10 @@ def parse(
 
 
 def to_patterns(written: str, about: str) -> list[tuple[str, str]]:
-    """Return the kind and the normal form of a pattern, or of each network in a range. Raises `Rejected`."""
+    """Parse a pattern as written in a file, and return its (kind, normal form) pairs. Raises `Rejected`.
+
+    An address range results in one pair for each of its networks, and any other pattern in a single pair.
+    """
     networks = to_networks(written) if about == rules.CLIENT and "-" in written else []
     return [(rules.CLIENT, to_pattern(rules.CLIENT, each)) for each in networks] or [_pattern(written, about)]
 
@@ -164,7 +167,10 @@ def _split(line: str, row: Row | None) -> tuple[str, ...]:
 
 
 def _may_be_title(written: str) -> bool:
-    """Return True for a single word that may be a heading: not a country code TLD, `unknown` or `localhost`."""
+    """Return True for a single word that may be a heading rather than a top-level domain.
+
+    Two-letter words, `unknown` and `localhost` do not count.
+    """
     word = _unquote(written).lower()
     return bool(re.fullmatch(r"[^\W\d][\w-]{2,}", word)) and word not in ("unknown", "localhost")
 
@@ -205,7 +211,10 @@ def _effect(action: str, default: str) -> str:
 
 
 def _plain_kind(text: str, about: str) -> str | None:
-    """Fast path for most lines of a long list: return the kind of an already normalized domain or network, or None."""
+    """Return the kind of a domain or network that is already in normal form, or None for anything else.
+
+    This is the fast path for most lines of a long list.
+    """
     if about != rules.CLIENT:
         return f"{about}-domain" if _DOMAIN.fullmatch(text) else None
     if "/" in text:

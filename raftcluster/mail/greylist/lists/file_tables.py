@@ -77,7 +77,7 @@ def read_files(tables: ReadTables) -> list[ListFile]:
 
 
 def can_name_part(version: str, number: int) -> bool:
-    """Return True if a part could have this version and number."""
+    """Return True if `version` and `number` are well-formed as the key of a part."""
     return _VERSION.fullmatch(version) is not None and 0 <= number < 256**NUMBER.size
 
 

@@ -164,7 +164,7 @@ class ListIndex:
         """
         alive = [entry for entry in entries if entry.alive(now)]
         self.expires = min((entry.expires for entry in alive if entry.expires is not None), default=None)
-        """When the first indexed entry expires, in milliseconds of cluster time. None if no entry expires."""
+        """The earliest expiry time of the indexed entries, in milliseconds of cluster time. None if none expires."""
         keyed = KeyedEntries.merged([*files, KeyedEntries(alive)])
         self.empty = not (keyed.literals or keyed.expressions or keyed.networks)
         self._keyed = keyed
@@ -234,7 +234,10 @@ class ListIndex:
         return any(row[0] == rules.GREYLIST for table in tables for row in table.values())
 
     def has_listed_part(self, network: str) -> bool:
-        """Return True if a `greylist` entry covers a subnet of `network`. Raises `Rejected` if it is invalid."""
+        """Return True if a `greylist` entry names a smaller network inside `network`.
+
+        Raises `Rejected` if the address of `network` is invalid.
+        """
         first, _, length = network.partition("/")
         version, address = to_number(first)
         shift = BITS[version] - NUMBERS.get(length, BITS[version])
@@ -266,7 +269,7 @@ class ListIndex:
         return self._senders.may_have_address_at(domain.decode()) or self.desk_entries.may_have(domain)
 
     def has_recipient(self, recipient: bytes, opted_in_only: bool) -> bool:
-        """Return True if the lists exempt a recipient in normal form, or enforce its wait."""
+        """Return True if the lists exempt mail to this recipient or enforce a wait. `recipient` is in normal form."""
         opted = self._opts.find_address(recipient)
         is_out = opted_in_only if opted is None else opted[0] == rules.OPT_OUT
         return is_out or self._recipients.find_address(recipient) is not None

@@ -45,13 +45,16 @@ CLOCK_SECONDS: Final = 60.0
 In this interval, the node's clock and the cluster's drift apart by at most 3 s (`limits.CLOCK_SLEW`).
 """
 RETRY_SECONDS: Final = 1.0
-"""Delay before the lists are read again after a read that failed, or that had to guess the time."""
+"""Delay before the lists are read again after a read that failed, or that had to guess the cluster time."""
 BRIEF_FILE_ENTRIES: Final = 10_000
 """Maximum total number of file entries for which a check builds the index inline."""
 BRIEF_EXPRESSIONS: Final = 100
 """Maximum number of new regular expressions of one kind that a check compiles inline."""
 OUTDATED_SECONDS: Final = 60.0
-"""An index is outdated if it lacks a change that is older than this when the node learns of it."""
+"""Age threshold for an outdated index.
+
+An index is outdated if it lacks a change that is already older than this when the node learns of it.
+"""
 OUTDATED_WAIT_SECONDS: Final = 1.0
 """How long checks wait for an outdated index to be replaced. Short enough to leave time for their decision."""
 THREAD_SHARE: Final = 0.25
@@ -74,7 +77,7 @@ class Contents(NamedTuple):
     lookup: ListIndex
     delimiters: str = ""
     is_guess: bool = False
-    """Whether the expiry of entries was judged by a guessed time."""
+    """Whether the entries' expiry was evaluated with a guess at the cluster time. See `local.clock`."""
 
     def is_current(self, revision: int, reading: ClockReading, delimiters: str) -> bool:
         if (self.is_guess and not reading.is_guess) or self.delimiters != delimiters:
@@ -100,7 +103,7 @@ class _Handover(NamedTuple):
 
 
 class _TooMuchWork(Exception):
-    """Building the index would take too long for a check."""
+    """Raised when building the index would take too long for a check to do it inline."""
 
 
 class ListIndexer(Background):
@@ -148,7 +151,7 @@ class ListIndexer(Background):
 
     @property
     def due(self) -> bool:
-        """Whether `refresh` has work to do."""
+        """Whether the index may be stale, so that `refresh` should be called."""
         if self._indexed is not self._applied:
             return time.monotonic() >= self._retry_at
         return self._expiry_check_at is not None and time.monotonic() > self._expiry_check_at

@@ -80,7 +80,10 @@ class LiteralFilter:
                 self._numbers[gram] = (*self._numbers.get(gram, ()), number)
 
     def candidates(self, text: str) -> set[int]:
-        """Return the indexes of the groups that have an expression whose required literals all occur in `text`."""
+        """Return the indexes of the groups that may match `text`.
+
+        Those are the empty groups, and the groups with an expression whose required literals all occur in `text`.
+        """
         text = text.casefold()
         found = set(self._always)
         for gram in grams_of(text):

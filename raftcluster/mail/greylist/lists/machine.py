@@ -43,7 +43,7 @@ NAME: Final = "lists"
 ENTRIES: Final = "entries"
 CHANGES: Final = "changes"
 FEATURE: Final = "raftcluster.greylist-list-files"
-"""The feature required for imported files and wide patterns."""
+"""The feature required for imported files, and for wide patterns such as regular expressions (see `rules`)."""
 
 ENTRIES_MAX: Final = 10_000
 """Maximum number of entries, not counting imported files. Every node rereads all of them after a change."""
@@ -63,7 +63,7 @@ class ListChange(NamedTuple):
 
     revision: int
     what: str
-    """What was done to the entries, which is `added` or `removed`."""
+    """What was done to the entries: `added` or `removed`."""
     entries: list[list[str]]
     """The first `CHANGE_ENTRIES` entries of the change, each as [effect, kind, pattern, comment]."""
     number: int
@@ -149,7 +149,10 @@ def read_changes(tables: ReadTables, after: int, limit: int) -> list[ListChange]
 
 
 def read_entries(tables: ReadTables, after: bytes, limit: int) -> tuple[list[ListEntry], bytes]:
-    """Return up to `limit` entries after the key `after`, in order of list, kind and pattern, and the last key."""
+    """Return up to `limit` entries after the key `after`, and the key of the last one.
+
+    Entries are ordered by list, kind and pattern.
+    """
     rows = tables.scan(ENTRIES, after + b"\0" if after else b"", limit=limit)
     return [_entry(key, row) for key, row in rows], rows[-1][0] if rows else after
 

@@ -18,7 +18,7 @@ BITS: Final = {4: 32, 6: 128}
 
 
 def is_plain_network(text: str) -> bool:
-    """Return True if `text` is known to be a network in normal form."""
+    """Return True if `text` is certainly a network in normal form. This fast test may give false negatives."""
     address, _, length = text.partition("/")
     family, bits = (AF_INET, 32) if "." in address else (AF_INET6, 128)
     try:

@@ -18,7 +18,10 @@ NUMBERS: Final = {str(number): number for number in range(256)}
 
 
 def to_pattern(kind: str, written: object) -> str:
-    """Return the normal form of any pattern, including a wide one. Raises `Rejected` if it is invalid."""
+    """Return the normal form of a pattern, or raise `Rejected` if it is invalid.
+
+    Unlike `rules.normal_pattern`, this also accepts wide patterns: `*`, `user@`, regular expressions and so on.
+    """
     pattern = rules.wide_pattern(kind, written)
     if pattern is None:
         if isinstance(written, str) and rules.is_expression(written) and kind not in rules.EXPRESSION_KINDS:

@@ -153,7 +153,7 @@ def normal_pattern(kind: str, pattern: object) -> str:
 
 
 def wide_pattern(kind: str, pattern: object) -> str | None:
-    """Return the normal form of a wide pattern, or None for anything else."""
+    """Return the normal form of a wide pattern (`*`, `0.0.0.0/0`, `::/0`, `user@` or `/.../`), or else None."""
     if type(pattern) is not str or not is_printable(pattern) or len(pattern.encode()) > PATTERN_BYTES:
         return None
     pattern = pattern.strip()
@@ -201,7 +201,10 @@ def normal_name(name: str | None) -> str:
 
 
 def domain_of(address: bytes) -> str:
-    """Return the domain of a normalized address, or an empty string. Invalid UTF-8 matches no pattern."""
+    """Return the domain of a normalized address, or an empty string if it has none.
+
+    Bytes that are not valid UTF-8 become U+FFFD.
+    """
     return address.rpartition(b"@")[2].decode("utf-8", "replace") if b"@" in address else ""
 
 

@@ -45,7 +45,7 @@ class Row(NamedTuple):
     """Whether the last cell continues on the next line."""
 
     def doubt(self, *, is_allowed: bool) -> str:
-        """Return a warning if the row may not mean what it was parsed as, or else an empty string."""
+        """Return a warning if the row may have been misinterpreted, or else an empty string."""
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
         for cell in self.cells:
             if contradiction.match(cell):
@@ -77,7 +77,10 @@ def read_row(line: str) -> Row | None:
 
 
 def _action_column(cells: list[str]) -> int | None:
-    """Return the index of the first action. An OK counts only in the first cell; later it could mean anything."""
+    """Return the index of the first cell that is an action, or None.
+
+    A word such as `OK` counts only in the first cell, because in another column it could mean anything.
+    """
     for column, cell in enumerate(cells):
         if _ACTION.fullmatch(cell) and (column == 0 or not _ALLOWING.fullmatch(cell)):
             return column

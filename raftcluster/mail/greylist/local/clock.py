@@ -28,7 +28,10 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.local.records import Correction, Rows
 
 TOLERANCE_MS: Final = 5_000
-"""Largest error of a guess that is left uncorrected. A correction has to read all of the node's local records."""
+"""Largest error in the guessed time that is left uncorrected.
+
+A correction is expensive, because it has to read all of the node's local records.
+"""
 
 _KEY: Final = b"greylist-clock"
 _ROW: Final = Struct(">QQ")
@@ -87,7 +90,10 @@ class LocalClock:
         return ClockReading(now=cluster_time, certain=cluster_time, correction=correction)
 
     def write(self, rows: Rows, reading: ClockReading, changes: dict[bytes, bytes]) -> None:
-        """Store rows that were created or corrected at `reading`, in a single write with the clock's own row."""
+        """Store `changes` and the clock's own row in a single write.
+
+        `reading` is the clock reading with which the changed rows were created or corrected.
+        """
         guessed_since = (self._guessed_since or reading.now) if reading.is_guess else 0
         rows.write({**changes, _KEY: _ROW.pack(reading.now, guessed_since)})
         self._guessed_since = guessed_since

@@ -61,17 +61,23 @@ RETRY_SECONDS: Final = 1.0
 WANTED_SECONDS: Final = 0.05
 """Shorter interval between merge attempts, used while a check is waiting for a merge."""
 BATCH_BYTES: Final = 96 * limits.KIB
-"""Total size of rows at which a merge command is full."""
+"""Target size of a merge command. No further row is added once the total size reaches it."""
 CLEAN_ROWS: Final = 64
-"""Rows per second that an idle thread checks for expiry. A busy thread checks twice as many as it adds."""
+"""Number of rows per second that the idle thread checks for expiry.
+
+While it is deciding checks, it instead checks two rows for each record that it adds.
+"""
 REPEATED_MAX: Final = 10_000
 """Number of recent outcomes cached, so that a repeated check in an SMTP transaction gets the same answer."""
 
 STORE_ERRORS: Final = (Unavailable, OutcomeUnknown, Refusal)
-"""Errors from the node or its local store that do not depend on the request."""
+"""Errors that indicate a problem with the node or its local store, rather than with the request."""
 
 LocalOutcome = CheckOutcome | None
-"""The outcome of a local check, or None if the node cannot decide because its disk or its table is full."""
+"""The outcome of a local check, or None if the node cannot decide it.
+
+That happens if the table or the queue is full, if the local store fails, or if the node is closed.
+"""
 OnDecided = Callable[[Sequence[LocalOutcome] | SettingsRevision], None]
 """Callback that receives the outcomes of a list of checks. Must not block.
 
@@ -84,7 +90,7 @@ _Changes = Mapping[LocalTable[Any], Mapping[bytes, LocalRecord | ClientRecord | 
 
 
 class CheckList(NamedTuple):
-    """At most `GROUP` checks under one revision of the settings."""
+    """A batch of at most `GROUP` checks that were built under the same revision of the settings."""
 
     size: int
     make_request: Callable[[int], CheckRequest]
@@ -182,7 +188,10 @@ class LocalDecisions(Background):
         return Own(self._records.find(request.key), client, related)
 
     def find_allowed_network(self, request: CheckRequest) -> None:
-        """Switch a request to its network under a former prefix length, if this node has auto-allowed it locally."""
+        """Rebuild a request for its client's network under a former prefix length, if that network is auto-allowed.
+
+        Only this node's local client table is consulted.
+        """
         if not (request.current.former_widths and request.current.counts_clients):
             return
 
@@ -495,7 +504,7 @@ def _merged_form(value: LocalRecord | ClientRecord | LocalAlias, row: bytes) -> 
 
 
 class _Group:
-    """The results of a group of requests, before they are written."""
+    """The results of a group of checks, buffered until they are written to disk together."""
 
     def __init__(self, applied: Applied) -> None:
         self.applied = applied

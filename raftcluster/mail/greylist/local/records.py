@@ -47,7 +47,7 @@ class Correction(NamedTuple):
     """Converts the times that this node guessed to cluster time. See `clock`."""
 
     since: int
-    """The earliest guessed time. All times from this one on are guesses, and earlier ones need no correction."""
+    """The earliest guessed time. Stored times from then on are guesses, and earlier ones need no correction."""
     shift: int
     """Cluster time minus guessed time, in milliseconds."""
 
@@ -224,7 +224,7 @@ class LocalTable(Generic[R]):
 
 
 class Applied:
-    """The state that a group of checks is decided on: the cluster's applied tables, joined with the local ones.
+    """The records from which a group of checks is decided: the cluster's applied tables joined with the local ones.
 
     Must be constructed inside a `Host.query`.
     """
@@ -252,7 +252,7 @@ class Applied:
 def living_record(
     tables: ReadTables, key: bytes, own: LocalRecord | None, tombstones: ActiveTombstones, now: int
 ) -> tuple[int, Record | None]:
-    """Return when the node started keeping a triplet's local record, and that record joined with the cluster's.
+    """Join a triplet's local record `own` with the cluster's. Return `own.began` and the joined record.
 
     If `own` is missing, expired or forgotten, return `now` and the cluster's unexpired record, if any.
     """
@@ -278,9 +278,10 @@ def living_related(
 def living_client(
     tables: ReadTables, network: bytes, own: ClientRecord | None, tombstones: ActiveTombstones, now: int
 ) -> tuple[int, ClientRecord | None]:
-    """Return when the node started counting a client locally, and the local record joined with the cluster's.
+    """Join a client's local record `own` with the cluster's. Return when local counting started, and the result.
 
-    If `own` is missing, expired or forgotten, counting starts at the cluster's last write.
+    If `own` is missing, expired or forgotten, counting starts at the last write of the cluster's record, or at `now` if
+    the cluster has no unexpired record.
     """
     client = read_client(tables, network)
     if client is not None and now >= client.expires:

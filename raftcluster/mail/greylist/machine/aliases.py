@@ -25,7 +25,10 @@ FEATURE: Final = FEATURES.feature_of["greylist table aliases"]
 COUNT: Final = b"aliases"
 
 ATTEMPT: Final = b"a"
-"""Alias kind for the same mail from any host of a pool, in any spelling. Such attempts share their wait and pass."""
+"""Alias kind for the same mail from any host of a pool, with its addresses in any spelling.
+
+All such attempts share one wait, and once one has passed, the others pass too.
+"""
 FORMER: Final = b"f"
 """Alias kind for the same mail under a former network prefix length. The alias is the key of that record."""
 SENDER: Final = b"s"
@@ -66,7 +69,8 @@ class Standing(NamedTuple):
 def standing_of(own: Record | None, related: Related, now: int, waits: Waits) -> Standing:
     """Return the most favorable state that a triplet can claim from its own record and the related ones.
 
-    A pass of the same mail takes precedence over its longest wait, and a completed wait over a pass of other mail.
+    In order of preference, that is a pass of the same mail, a completed wait of the same mail, a pass granted by a
+    `VOUCHED`, `SENDER` or `CORRESPONDENT` alias, and the wait of the same mail that started first.
     """
     best = Standing(0, 0, False, b"")
     candidates = related if own is None or own.expires <= now else [(b"", own), *related]

@@ -67,7 +67,7 @@ def open_batch(
     due: expiry.Due,
     counts: dict[bytes, list[int]],
 ) -> CheckBatch:
-    """Open a batch, which applies only checks whose flags are all among `flags`."""
+    """Open a batch for one log entry. The batch leaves checks with a flag outside the mask `flags` to `apply`."""
     direct = [tables.direct(table) for table in _TABLES]
     terms = terms_of(current, flags)
     return CheckBatch(terms, time, direct, clients.client_key, clients.COUNTS, tombstones.TRIPLET, due, counts)

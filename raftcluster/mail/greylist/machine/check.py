@@ -98,7 +98,7 @@ class CheckOutcome(NamedTuple):
     """The result of a check. Times are in milliseconds."""
 
     passes: int
-    """The decision, which is `DEFERRED`, `PASSED`, `SERVED`, `KNOWN_SENDER` or `ANSWER`."""
+    """The decision: `DEFERRED`, `PASSED`, `SERVED`, `KNOWN_SENDER` or `ANSWER`."""
     before: bool
     """Whether the triplet had passed before."""
     first: int

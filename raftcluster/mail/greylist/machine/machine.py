@@ -87,7 +87,7 @@ NAME: Final = "greylist"
 SETTINGS: Final = "settings"
 
 TICK_KEYS: Final = 64
-"""Number of keys that each log entry checks for expiry, until all members support `pace`.
+"""Number of keys that each log entry checks for expiry, as long as the feature for `pace` is not enabled.
 
 An entry checks one more key for each of its checks and new aliases.
 """
@@ -114,7 +114,7 @@ _ALIASED_FLAGS: Final = check.FLAGS | check.ALIASED | check.REPEATED | check.ACC
 _RESULT: Final = check.RESULT
 
 _FirstAttempt = tuple[bytes, bytes, list[bytes], list[int]]
-"""What all first attempts at one node share within a log entry.
+"""Values that are computed once per log entry and node, and reused for all of that node's new triplets.
 
 The items are the row without its triplet, the result, the list of keys that expire together, and the node's counts.
 """
@@ -125,14 +125,14 @@ class RecordsAct(NamedTuple):
 
     number: int
     what: str
-    """What was done to the records, which is `forgotten` or `imported`."""
+    """What was done to the records: `forgotten` or `imported`."""
     detail: str
     """The selection that was forgotten, or the number of imported records and their file name."""
     author: str
     node: str
     reason: str
     time: int
-    """The time of the act, in milliseconds of cluster time."""
+    """The time of the operation, in milliseconds of cluster time."""
 
 
 class GreylistMachine(GatedMachine):
@@ -609,7 +609,10 @@ def _client_key(rest: bytes, flags: int) -> bytes:
 
 
 def _counted(old: bytes, first: int, time: int, expires: int, passed: bool, deferred: bool, node: bytes) -> bytes:
-    """Return the row `old` without its triplet, and with one more check counted for `node`. The nodes stay sorted."""
+    """Return the row `old` with the given state, without its triplet, and with one more check counted for `node`.
+
+    The nodes stay sorted. A new node is not counted if the row already has `NODES_MAX` nodes.
+    """
     nodes = old[HEAD.size - 1]
     end = HEAD.size + nodes * NODE.size
     at = HEAD.size

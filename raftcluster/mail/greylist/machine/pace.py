@@ -21,7 +21,7 @@ KEYS_PER_SECOND: Final = 200
 SHORTEST_STEP_MS: Final = 20
 """Minimum interval between steps, so that most log entries on a busy node skip this work."""
 LONGEST_STEP_MS: Final = 320
-"""Maximum elapsed time that one step makes up for. At the base rate, that is 64 keys."""
+"""Maximum elapsed time for which one step catches up. At the base rate, that is 64 keys."""
 
 EXPIRED_AT: Final = b"expired-at"
 SWEPT_AT: Final = b"swept-at"
@@ -52,7 +52,10 @@ def since_last_step(tables: ReadTables, key: bytes, time: int) -> int:
 
 
 def _note_step(tables: Tables, key: bytes, time: int, *, is_finished: bool) -> None:
-    """Record the time of a step. Work that finishes in one step, as at a small site, writes no row."""
+    """Record the time of a step that left work undone, or delete that row once the work is finished.
+
+    Work that finishes in one step, as at a small site, therefore writes nothing.
+    """
     if not is_finished:
         tables.put(STATE, key, NUMBER.pack(time))
     elif tables.get(STATE, key) is not None:

@@ -30,7 +30,7 @@ class Selection:
     """
 
     hint = b""
-    """A prefilter: a regular expression found in the row of every selected record. Empty if none is known."""
+    """Prefilter: a regular expression that matches within the row of every selected record. Empty if none is known."""
 
     def __init__(self, named: Value, *, stored: bool = False, gate: FeatureGate = OPEN) -> None:
         kinds = gate.visible("greylist selection", KINDS)

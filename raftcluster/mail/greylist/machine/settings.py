@@ -370,7 +370,10 @@ class SettingsRevision:
     """Other values of `network4` and `network6` under which records may be stored."""
 
     def __init__(self, revision: int, changes: Mapping[str, Value]) -> None:
-        """Build a revision from `changes`, the settings that differ from the defaults. Raises `Rejected` if invalid."""
+        """Build a revision from `changes`, the settings that were set explicitly.
+
+        Raises `Rejected` if they are invalid.
+        """
         self.revision = revision
         self.changes = changes
         self.settings = settings = Settings.of(changes)

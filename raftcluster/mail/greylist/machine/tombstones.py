@@ -48,7 +48,7 @@ _OTHER: Final = b"s"
 
 
 class GreylistTombstone(NamedTuple):
-    """A forgotten selection. Times are in milliseconds of cluster time."""
+    """The record of one `forget`: its selection, cutoff and progress. Times are in milliseconds of cluster time."""
 
     selection: Selection
     before: int
@@ -62,7 +62,10 @@ class GreylistTombstone(NamedTuple):
 
     @property
     def searched(self) -> float:
-        """The fraction of the sweep that is done, estimated from the hashed keys. 1 only when it is finished."""
+        """The fraction of the sweep that is done, estimated from the key that it has reached.
+
+        It is 1 only when the sweep is finished.
+        """
         if self.place is None:
             return 1.0
         table, key = self.place
@@ -164,9 +167,9 @@ class ActiveTombstones:
         self._patterns = [stone for stone in stones if time < stone.until]
 
     def covers(self, key: bytes, first: int, triplet: bytes) -> bool:
-        """Return True if a copy of a record whose first attempt was at `first` is forgotten.
+        """Return True if a tombstone covers a copy of a record whose first attempt was at `first`.
 
-        A copy without addresses might match any pattern, so all patterns cover it.
+        A copy without addresses is treated as matching every pattern.
         """
         stone = read_tombstone(self._tables, TRIPLET + key)
         if stone is not None and self._time < stone.until and first < stone.before:
@@ -176,7 +179,7 @@ class ActiveTombstones:
         )
 
     def covers_client(self, since: int, network: bytes) -> bool:
-        """Return True if a client that a node counted locally was forgotten after the time `since`."""
+        """Return True if a client's local record is obsolete, because the client was forgotten after `since`."""
         return any(
             since < each.before and (not network or each.selection.matches_network(network))
             for each in self._patterns

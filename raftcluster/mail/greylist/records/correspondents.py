@@ -41,7 +41,7 @@ BATCH_ROWS: Final = 100
 PATH_BYTES: Final = 256
 """Maximum length of an address in SMTP (RFC 5321, 4.5.3.1.3)."""
 _LATEST: Final = 2**62
-"""Placeholder timestamp for new records, far in the future. The merge clamps it based on cluster time."""
+"""Placeholder timestamp for new records, far in the future. The merge replaces it with times based on cluster time."""
 
 
 class Correspondents:

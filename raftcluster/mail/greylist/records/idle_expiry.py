@@ -12,11 +12,14 @@ from raftcluster.mail.greylist.machine import expiry, pace
 from raftcluster.mail.greylist.machine.machine import NAME
 
 OVERDUE_MS: Final = 90 * expiry.MINUTE_MS
-"""How overdue a key must be before entries are added. A small site writes an entry every hour, so it needs none."""
+"""How long a key must be overdue before this task adds log entries to drive expiry.
+
+A small site writes an entry every hour anyway, so it needs no additional ones.
+"""
 POLL_INTERVAL: Final = 60.0
 """Seconds between polls for overdue keys."""
 ENTRY_INTERVAL_MS: Final = pace.LONGEST_STEP_MS // 2
-"""How long expiry may go without a step before an entry is added."""
+"""How long overdue expiry may go without a step before this task adds a log entry."""
 
 
 class IdleExpiry(Background):

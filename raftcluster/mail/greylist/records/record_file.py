@@ -44,7 +44,7 @@ FAULTS_NAMED: Final = 100
 BATCH_ROWS: Final = 500
 """Maximum number of records in one import command. Matches `machine.record_merge.ROWS_MAX`."""
 BATCH_BYTES: Final = 96 * core_limits.KIB
-"""Total size of packed records at which an import command is full."""
+"""Target size of an import command. No further record is added once the packed records reach it."""
 
 _HEADER: Final = (MAGIC, *"node time_ms network4 network6".split())
 _COLUMNS: Final = tuple("key network sender recipient first_ms last_ms expires_ms passed counters".split())

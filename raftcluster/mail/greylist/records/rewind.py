@@ -13,10 +13,11 @@ from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN, GreylistTomb
 
 
 def rewind_greylist(tables: Tables, time: int) -> None:
-    """Clamp timestamps that lie in the future to `time`. Expiry times are left unchanged.
+    """Clamp first attempts, counted passes and tombstone cutoffs to `time`, and reset the expiry cursor.
 
     Otherwise a sender would have to wait until the clock reached its first attempt, a row would look corrupt once its
     next use put its timestamps out of order, tombstones would cover new records, and expiry would skip new records.
+    Expiry times are left unchanged.
     """
     expiry.reset_cursor(tables)
     tables.delete(STATE, pace.EXPIRED_AT)

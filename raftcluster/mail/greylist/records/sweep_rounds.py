@@ -7,7 +7,7 @@ from typing import Final
 from raftcluster.internal.duty_cycle import rest_after
 
 SWEEPS_AT_ONCE: Final = 8
-"""Maximum number of sweeps in a round. They share the cost of one log entry."""
+"""Maximum number of `sweep` commands that are submitted together, as one round. They share the cost of a log entry."""
 ROUND_SECONDS: Final = 0.025
 """Target duration of a round while mail is arriving. Longer rounds are shrunk, because checks wait for them."""
 SWEEP_SHARE: Final = 1 / 3
@@ -15,7 +15,10 @@ SWEEP_SHARE: Final = 1 / 3
 
 
 def plan_round(sweeps: int, seconds: float, *, has_mail: bool) -> tuple[float, int]:
-    """Return the pause before the next round and its number of sweeps, given that `sweeps` took `seconds`."""
+    """Return the pause before the next round, and the number of `sweep` commands in it.
+
+    The previous round had `sweeps` commands, and took `seconds`.
+    """
     more = min(2 * sweeps, SWEEPS_AT_ONCE)
     if not has_mail:
         return 0.0, more

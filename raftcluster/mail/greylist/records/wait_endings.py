@@ -68,7 +68,10 @@ RETRY_INTERVAL: Final = 2.0
 """Seconds between retries while there is no quorum."""
 
 _CLOCK_MARGIN_MS: Final = 1_000
-"""Tolerance for the estimated cluster time of a pass. A deferral counts as later only beyond this margin."""
+"""Tolerance for the estimated cluster time of a pass.
+
+A pass does not end the wait of a record whose last attempt came more than this much later.
+"""
 _NOTHING_TO_NOTE: Final = frozenset(("new", "early", "waited", "known", "sender", "inherited", "authenticated"))
 """Verdict reasons that need no follow-up: the check already updated the record, or such mail never waits."""
 
@@ -88,7 +91,7 @@ class _LookUp(NamedTuple):
 
 
 class WaitEndings(Background):
-    """Receives all of this node's verdicts, and updates the records that passes have bypassed. Thread-safe."""
+    """Background task that updates the records of mail that passed without consulting them. Thread-safe."""
 
     def __init__(self, host: Host, settings: KnownSettings, lists: GreylistLists, dns: DnsChecks | None) -> None:
         super().__init__("wait-endings", postpone_seconds=RETRY_INTERVAL, close_seconds=1.0)

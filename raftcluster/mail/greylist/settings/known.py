@@ -42,7 +42,10 @@ class KnownSettings:
         host.on_apply("cluster", self._on_cluster_changed)
 
     def fresh(self) -> SettingsRevision:
-        """Return the settings for a check. If they are stale, this waits briefly for the tick thread."""
+        """Return the settings for a check, rereading them if they are stale.
+
+        A reread waits only briefly for the tick thread. The very first read waits for the normal call timeout.
+        """
         if self.known is None:
             return self.refresh()
         return self.refresh(is_brief=True) if time.monotonic() > self._stale_at else self.known
@@ -76,7 +79,7 @@ class KnownSettings:
             self._stale_at = time.monotonic() + FRESH_SECONDS
 
     def adopt(self, revision: int, changes: Mapping[str, Value]) -> SettingsRevision:
-        """Adopt the newer settings that came back in answer to a check, and return them."""
+        """Adopt the settings that the state machine returned for a check with an outdated revision, and return them."""
         if (known := self.known) is not None and known.revision == revision:
             return known
         current = SettingsRevision(revision, changes)
