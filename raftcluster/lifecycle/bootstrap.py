@@ -137,7 +137,8 @@ def join(
     """Join a cluster, with `path` as the data directory of the new member.
 
     The call blocks until the cluster has admitted the member, but does not start a node. Once started, the node is a
-    learner, and becomes a voter when it has caught up. It is safe to retry with the same directory and token.
+    learner, and becomes a voter when it has caught up, unless it was invited as an observer. It is safe to retry with
+    the same directory and token.
 
     Args:
         path: The data directory. It must be empty or missing, or left over from an interrupted call.
@@ -296,7 +297,10 @@ def make_offer(
     extensions: GivenExtensions,
     features: Sequence[str],
 ) -> Callable[[bool], Offer]:
-    """Return a function that gives the application's `Offer` for a cluster with or without mail. Raises `Rejected`."""
+    """Return a function that builds the application's `Offer`, given whether the cluster has mail.
+
+    Raises `Rejected` if an argument is invalid.
+    """
 
     def offer(has_mail: bool) -> Offer:
         everything = MachineSet(machines, choose_extensions(load_mail, has_mail, extensions))

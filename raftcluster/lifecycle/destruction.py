@@ -47,7 +47,7 @@ _PLAN_REQUESTS: Final[Mapping[bool, dict[str, Value]]] = {
     False: {"plan": True},
     True: {"plan": True, "keep_software": True},
 }
-"""The requests for a member's plan, by `keep_software`."""
+"""The message that requests a member's teardown plan, for each value of `keep_software`."""
 UNREACHED: Final = (
     "is down: when it returns it asks the other hosts for the tombstone and does all of this by itself; "
     "or hand it the file: raftcluster destroy --tombstone FILE"
@@ -166,9 +166,9 @@ class ClusterDestruction:
     def progress(self) -> dict[str, Value]:
         """Return the progress of the destruction as a dict.
 
-        "event_id" is None before the decision. "signed", "recorded" and "missing" list member names, and "needed" is
-        the number of signatures that the tombstone needs. "tombstone" is the path that the tombstone will have. "notes"
-        describe what stays on this host, and what its operator has to do.
+        Before the decision, the only key is "event_id", and its value is None. "signed", "recorded" and "missing" list
+        member names, and "needed" is the number of signatures that the tombstone needs. "tombstone" is the path that
+        the tombstone will have. "notes" describe what stays on this host, and what its operator has to do.
         """
         view = read(self._host)
         facts = facts_of(view)
@@ -213,12 +213,14 @@ def start_teardown(work: Callable[[], None]) -> None:
 
 
 def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
-    """Remove what is left of the node in a marked directory: its firewall table, mark, data, and the directory.
+    """Complete the teardown of a node whose directory is marked as destroyed.
 
-    Safe to retry after an interruption or an error.
+    This removes the node's firewall table, its membership mark (see `forming.mark`), its data, and the directory. Safe
+    to retry after an interruption or an error.
 
     Raises:
-        Refusal: The firewall table or a file cannot be removed. The rest is removed, and the directory stays marked.
+        Refusal: The firewall table or a file cannot be removed, and the directory stays marked. If only the firewall
+            table is affected, the data is still removed.
     """
     marked = cleanup.read_marker(path)
     if marked.software and cleanup.is_wiped(path):

@@ -21,8 +21,8 @@ def set_firewall(
 ) -> None:
     """Turn the nftables table of a stopped node on or off. The choice is persistent.
 
-    If the table cannot be deleted, the node keeps its firewall, and raises the `firewall` alarm for as long as it
-    cannot use nft. Otherwise a leftover table would silently lock out new members.
+    If the table cannot be deleted, the firewall stays on, and the node raises the `firewall` alarm for as long as it
+    cannot use nft. Turning it off regardless would leave a table behind that silently locks out new members.
 
     Args:
         path: The data directory of the node.

@@ -22,7 +22,7 @@ class LastFailure(NamedTuple):
     """The error with which a node last exited, as stored in failure.json."""
 
     cluster_id: str
-    """The cluster in which the failure occurred. It does not apply to a new one that `recover` creates here."""
+    """Id of the cluster in which the failure occurred. The record is ignored once `recover` has changed that id."""
     message: str
     remedy: str
     corrupt_folder: str
@@ -40,7 +40,10 @@ def noting_failure(path: Path) -> Iterator[None]:
 
 
 def note_failure(path: Path, error: Exception) -> None:
-    """Store the error if the directory has a node. Best effort: `status` detects an unwritable disk on its own."""
+    """Store the error, if the directory has a node and no other process has locked it.
+
+    This is best effort, because `status` detects an unwritable disk on its own.
+    """
     if lock_holder(path) not in (None, os.getpid()):  # The error comes from a second process, not from the node.
         return
     if isinstance(error, RaftclusterError):

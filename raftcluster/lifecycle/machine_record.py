@@ -34,9 +34,15 @@ class MachineRecord:
 
     schemas: dict[str, int] = field(default_factory=dict)
     migrating: list[str] = field(default_factory=list)
-    """Machines whose migration this node may have reported. A migration can take effect while the node is down."""
+    """Names of the machines for which this node may have reported a migration.
+
+    Such a migration can take effect while the node is down.
+    """
     position: list[int] = field(default_factory=list)
-    """The checkpoint's index, and the last entry's index and term, at the time of this record."""
+    """The log position when this record was created: [checkpoint index, last index, last term].
+
+    The last two are omitted if the log has no entries after the checkpoint.
+    """
     former: MachineRecord | None = None
     """The previous record, which still applies as long as `position` is unchanged.
 

@@ -51,7 +51,8 @@ class MachineSet:
     ) -> None:
         """Collect and validate the state machines. Raises `Rejected` for a duplicate name or an invalid table name.
 
-        `wrap` returns what runs in place of each of the application's machines. Test clusters use it to record them.
+        `wrap` is applied to each of the application's machines, and its result runs instead. Test clusters use it to
+        record what the machines do.
         """
         self._wrap = wrap
         of_extensions = [machine for each in extensions for machine in _checked(each.machines)]
@@ -66,7 +67,7 @@ class MachineSet:
         self.embedded = [each.name for each in embedders]
         """The names of the application's machines, which run under `watch`."""
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]
-        """The extensions that limit how far a single host's clock is trusted."""
+        """The extensions with expiring data, which limit how far one host's clock may move cluster time ahead."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
         if any(has_methods(each.old) and each.new is not None for each in self.migrations):
@@ -131,9 +132,9 @@ class MachineSet:
         }
 
     def check(self, held: Mapping[str, int], enabled: Collection[str], holder: str) -> None:
-        """Raise `DataVersion` unless these machines can work on the data of `holder`.
+        """Raise `DataVersion` unless these machines are compatible with existing data.
 
-        `held` gives the schema versions with which that data was last used.
+        `held` gives the schema versions with which that data was last used. `holder` names the data in error messages.
         """
         running = self.schemas(enabled)
         needed = schemas_after(held, enabled)
@@ -198,7 +199,10 @@ class Migrator:
             self.on_tables()
 
     def on_tables(self) -> None:
-        """Reselect the machines after a snapshot replaces the tables. Raises `DataVersion` if they do not fit."""
+        """Select the running machines again, for example after a snapshot has replaced the tables.
+
+        Raises `DataVersion` if the application's machines are incompatible with the enabled migrations.
+        """
         self._done = done = self._enabled()
         if not done:
             return

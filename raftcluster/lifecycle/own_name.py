@@ -10,7 +10,10 @@ from raftcluster.transport import sockets
 
 
 def named_like_this_host(names: Collection[str]) -> list[str]:
-    """Return the host name if it is among `names`, or else those that differ from it only by a domain."""
+    """Return the entries of `names` that match this host's name.
+
+    An exact match is returned alone. Otherwise the names that differ only by a domain suffix are returned.
+    """
     here = plain_name(platform.node())
     if here in names:
         return [here]
@@ -18,7 +21,10 @@ def named_like_this_host(names: Collection[str]) -> list[str]:
 
 
 def name_among(names: Collection[str]) -> str | None:
-    """Return the only one of `names` that matches this host by name or else by address, or None. May block on DNS."""
+    """Return the entry of `names` that identifies this host, or None unless exactly one does.
+
+    Entries are matched by host name first, and then by address. May block on a DNS lookup.
+    """
     found = named_like_this_host(names)
     if len(found) != 1:
         found = [name for name in found or names if any(map(sockets.is_local, sockets.addresses(name)))]

@@ -78,7 +78,10 @@ def _check_lists(extension: Extension) -> None:
 
 
 def _check_machines(extension: Extension) -> None:
-    """Reject an audit trail without its machine, and a gated machine in a `Migration`, where it would get no gate."""
+    """Raise `Rejected` if an audit trail names a machine that the extension lacks.
+
+    Also reject a `GatedMachine` inside a `Migration`, where it would not get its feature gate.
+    """
     names = {getattr(each, "name", None) for each in extension.machines}
     for trail in extension.audit_trails:
         if trail.machine not in names:

@@ -65,7 +65,10 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
 _STAYING: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "web", *SYSTEM_NAMES])
-"""Entries that stay because they belong to the host, not the member. So do the event log and extensions' folders."""
+"""Entries of the data directory that a rejoin leaves in place, because they belong to the host and not to the member.
+
+The event log and the extensions' folders also stay.
+"""
 
 _RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
@@ -184,7 +187,7 @@ def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> d
 
 
 def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying: Collection[str]) -> None:
-    """Check in advance for errors that would block step 3, by which time the member has already been removed."""
+    """Check up front for problems that would block step 3, because by then the member has already been removed."""
     if old.get("firewall"):
         Nft().ruleset()
     for entry in _member_data(directory.path, staying):
@@ -203,7 +206,10 @@ def _join(
     invitation: Token | None,
     ask: Callable[..., object],
 ) -> None:
-    """Join into the staging folder (step 1). An attempt that no member acted on leaves nothing behind."""
+    """Join the cluster with the staging folder as the data directory (step 1).
+
+    If a first attempt without an invitation fails and no member can have acted on it, the folder is removed again.
+    """
     keystore = Keystore(directory, old["cluster_id"], old["node_id"])
     stage = _stage(directory, old)
     begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if exists(stage / "token") else None
@@ -253,7 +259,11 @@ def _save_records(
 
 
 def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
-    """Set `step` as the remedy of `failure`, unless the members know more than this node's data shows."""
+    """Replace the remedy of `failure` with `step`, the advice derived from this node's data, where that helps more.
+
+    That is the case if a member was recovered as a new cluster, or if too few members are running and `step` is for a
+    host other than `name`.
+    """
     is_superseded = step.code == MemberStanding.RECOVERED.code
     if is_superseded or (failure.code in _LACKING_MEMBERS and step.host != name):
         failure.remedy = step.to_remedy()

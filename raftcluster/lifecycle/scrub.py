@@ -134,7 +134,10 @@ def _lacks_only_keys(directory: DataDirectory, examination: DirectoryReport) -> 
 
 
 def _committed_tail(examination: DirectoryReport, node: Mapping[str, Any]) -> list[Entry]:
-    """Return the committed entries not yet in the tables, as after a crash. `node` is the content of node.json."""
+    """Return the committed log entries that are not in the tables yet, for example after a crash.
+
+    `node` is the content of node.json.
+    """
     anchor = examination.anchor
     found = recovery.recover(examination.log.image, anchor)
     tail = [entry for entry in found.entries if entry[INDEX] > (anchor.index if anchor else 1)]
@@ -150,8 +153,11 @@ def _check_program(
 ) -> list[str]:
     """Return the names of the state machines that the data has but this application lacks.
 
+    If `is_embedder` is true, a missing state machine is an error instead.
+
     Raises:
-        DataVersion: This application could mistake intact rows for damaged ones.
+        DataVersion: The data needs features, state machines or schema versions that this application lacks, so intact
+            rows could be mistaken for damaged ones.
     """
     enabled = checkpoint_features(store)
     if missing := machines.missing_features(enabled, None):

@@ -76,9 +76,10 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
 def step_instead_of_start(
     directory: DataDirectory, node: Mapping[str, Any], examination: DirectoryReport | None
 ) -> Step | None:
-    """Return the operator's next step if this node is known to be unfit as a member, or else None.
+    """Return the operator's next step if this node must not simply be started, or else None.
 
-    `node` is the content of node.json. `examination` is None if the directory could not be examined.
+    That is the case if it was removed, is seriously damaged, or was excluded after a rollback. `node` is the content of
+    node.json. `examination` is None if the directory could not be examined.
     """
     if exists(directory.path / REMOVED):
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
@@ -134,7 +135,7 @@ def _after_damage(
 
 
 def _set_aside(directory: DataDirectory, part: Part, launcher: Launcher) -> Alternative:
-    """Return the alternative that moves a dispensable `part` away and starts the node without it."""
+    """Return the alternative in which the operator moves `part` away and starts the node without it."""
     me = launcher.me
     move = HostCommand(me, "repair", f"move {directory.path / part} away")
     loss = Loss([me], _DISPENSABLE[part].format(me)) if part in _DISPENSABLE else None
@@ -146,7 +147,10 @@ def _put_back(damage: RaftclusterError, me: str) -> Alternative:
 
 
 def _examine_if_unused(directory: DataDirectory) -> DirectoryReport | None:
-    """Examine the directory. Return None if it is in use, so its files may change, or this user may not read it."""
+    """Examine the directory, unless it is in use, in which case its files could change during the examination.
+
+    Returns None if it is in use, or if this user may not read it.
+    """
     if lock_holder(directory.path):
         return None
     try:
@@ -256,7 +260,7 @@ def _output_of(*command: str) -> str:
 
 
 def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
-    """Return the step for a host whose data directory is missing or empty."""
+    """Return the step for a host whose data directory is missing or has no node.json."""
     me = launcher.me
     folders = (_setting(path, "marks") or None, MARKS)
     marks = [mark for folder in folders if os.path.exists((mark := Mark(path, folder)).file)]

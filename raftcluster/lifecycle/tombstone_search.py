@@ -20,7 +20,7 @@ from raftcluster.transport.ports import Address, Peer
 log = logging.getLogger("raftcluster.cluster")
 
 INTERVAL_SECONDS: Final = 5.0
-"""Pause between two rounds. A working cluster elects a leader in less time."""
+"""Seconds between two checks for a leader, and between search rounds. A working cluster elects a leader faster."""
 
 
 def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
@@ -54,7 +54,7 @@ class TombstoneSearch(Background):
 
         Args:
             own: Returns the tombstone in this host's archive, which a crash may have left unprocessed.
-            origin: The host address on which this node listens.
+            origin: The local address to connect from, which is the one on which this node listens.
             on_found: Called as `on_found(tombstone, source)` to verify the tombstone and act on it. If the tombstone is
                 invalid, it raises `RaftclusterError`, and the search continues.
             is_leaderless: Returns whether there is no leader. May raise `RaftclusterError` if the node has stopped.
@@ -71,7 +71,7 @@ class TombstoneSearch(Background):
         self._interval_s = interval_s
 
     def look(self) -> None:
-        """Ask each peer once, until a valid tombstone is found.
+        """Search for a valid tombstone once: first in this host's archive, then by asking each peer in turn.
 
         Raises `StorageFailed` if this node cannot read its peers.
         """

@@ -31,22 +31,25 @@ class NodeState:
     rooted: Collection[int] = ()
     """Generations whose root certificate is on disk."""
     isolated_s: float = 0.0
-    """Seconds for which this node has had no leader, or no links to a majority.
+    """How long this node has been without a leader, or without links to a majority, in seconds.
 
-    A few links are not enough, because those peers may have missed the same generations as this node.
+    Links to a minority do not end the isolation, because those peers may have missed the same generations as this node.
     """
     expired: bool = False
     """True if the presented certificate has expired."""
     postdated: bool = False
     """True if the presented certificate is not valid yet."""
     clock_ahead: bool = False
-    """True if this node is the leader and certificates dated by its clock might not be valid yet for a quorum."""
+    """True if this node is the leader and its clock may be ahead.
+
+    Certificates that it mints might then not be valid yet according to the clocks of a quorum.
+    """
     product: str = ""
     """The running application, as "name/version"."""
     features: Collection[str] = ()
     """The features that the application supports, sorted."""
     default_features: Collection[str] = ()
-    """The features that this node reports without being asked."""
+    """The library features that this node reports by default, without `Members.enable_feature`."""
     founder: bool = False
     """True if this node has the cluster's genesis on its disk."""
     voters: Collection[str] = ()
@@ -102,7 +105,7 @@ class RequestCertificate(Action):
 
 
 class RequestStanding(Action):
-    """Create this observer's spare key, unless it has an unused one, and propose it as its standing request."""
+    """Create this observer's spare key unless it has an unused one, and propose a standing request for that key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +135,7 @@ class UseGenerations(Action):
 
 @dataclass(frozen=True, slots=True)
 class TrustGeneration(Action):
-    """Verify the pending generation and report that this node trusts it; a voter endorses its manifest."""
+    """Verify the pending generation and report that this node trusts it. A voter also endorses its manifest."""
 
     number: int
 
@@ -159,7 +162,7 @@ class Relink(Action):
 
 
 class Renew(Action):
-    """Start a new generation without a joiner, excluding members that are down."""
+    """Start a new generation to renew the certificates. Members that do not respond in time are left out."""
 
 
 @dataclass(frozen=True, slots=True)

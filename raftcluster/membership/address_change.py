@@ -124,7 +124,10 @@ def _address(stored: list[Any]) -> Address:
 
 
 class AddressAnnouncer(Background):
-    """Announces this node's new address until the cluster records it. Starts a thread only if node.json says to."""
+    """Announces this node's new address until the cluster records it.
+
+    The thread is started only if `announce` is set in node.json.
+    """
 
     def __init__(
         self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], Stream]

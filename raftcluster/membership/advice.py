@@ -29,7 +29,10 @@ from raftcluster.membership.manifests import is_endorsed
 SOME_MEMBER: Final = "MEMBER"
 """Placeholder for a host whose name is not known here."""
 _MOST_MEMBERS_NAMED: Final = 3
-"""Maximum number of members named in a condition. Longer lists refer to the status, so the advice fits a screen."""
+"""Maximum number of members that a condition lists by name.
+
+With more members, the condition refers to the status instead, so that the advice fits on one screen.
+"""
 
 
 class MemberStanding(Enum):
@@ -52,7 +55,7 @@ class MemberStanding(Enum):
 
     @property
     def code(self) -> str:
-        """The code of a step caused by this standing, such as `member-silent`."""
+        """The `Step.code` of the advice for a member with this standing, such as `member-silent`."""
         return f"member-{self.name.lower()}"
 
 
@@ -69,7 +72,7 @@ class Situation:
     """The standing of every member. Always includes `me`."""
     voters: Collection[str]
     endorsers: Collection[str]
-    """The members of which a majority must endorse the next certificates, for example after a removal."""
+    """The members that endorse the next certificates, for example after a removal. A majority of them is needed."""
     observers: Collection[str] = ()
     away: Collection[str] = ()
     """In a cluster of two voters, the one that gave up its vote for a planned stop, if any."""
@@ -78,7 +81,7 @@ class Situation:
     behind: Collection[str] = ()
     """Members known to lack entries that another running member has committed."""
     leaderless: Collection[str] = ()
-    """Running members whose status shows no leader. Only a stopped host queries this."""
+    """Running members that report having no leader. Filled in only on a stopped host."""
     unreadable: Collection[str] = ()
     """Members whose tables or log cannot be opened, so that not even `recover` can use them."""
     addresses: Mapping[str, str] = field(default_factory=dict)
@@ -94,12 +97,12 @@ class Situation:
     """The step that removes a known blocker between this host and the others, such as a firewall."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
-        """Return the members with any of the given standings, those most likely to have all data first."""
+        """Return the members with one of the given standings. Those most likely to have all the data come first."""
         names = [name for name, standing in self.standings.items() if standing in standings]
         return sorted(names, key=lambda name: (self._doubts(name), name))
 
     def _doubts(self, name: str) -> tuple[bool, ...]:
-        """Return a sort key made of the signs that a member lacks data, the strongest sign first."""
+        """Return a sort key that puts likely lagging members last. The strongest sign of missing data comes first."""
         return name in self.behind, name not in self.voters, name in self.asleep, name in self.away
 
     def supposing(self, name: str, standing: MemberStanding) -> Situation:
@@ -226,7 +229,10 @@ def _step(
 
 
 def _knows_too_little(situation: Situation) -> bool:
-    """Return True if this host cannot simply be replaced, and a running member is better placed to give advice."""
+    """Return True if this host should refer the operator to a running member instead of giving advice itself.
+
+    That is the case if its view of the cluster may be out of date, so that it cannot tell whether it can be replaced.
+    """
     if situation.having(MemberStanding.RECOVERED):
         return False
     running = situation.having(MemberStanding.UP)
@@ -323,9 +329,10 @@ def _stand_in(situation: Situation, name: str) -> Alternative:
 
 
 def _summary(situation: Situation, members: Collection[str], words: str) -> str:
-    """Return `words` as a summary of `members` if there are too many to name, or else "".
+    """Return the phrase `words` to use instead of listing `members`, or "" if they should be listed by name.
 
-    A summary is used only on a running node, because only its status lists the members.
+    The phrase is used if there are too many to name, and only on a running node, because only its status lists the
+    members.
     """
     is_running = situation.standings[situation.me] is MemberStanding.UP
     return words if is_running and len(members) > _MOST_MEMBERS_NAMED else ""
@@ -363,7 +370,7 @@ def _give_way(situation: Situation, name: str) -> Step:
 
 
 def _choose(situation: Situation, name: str) -> Step:
-    """Return the step for a member that runs with different data. The step has commands for keeping either side."""
+    """Return the step for a running member whose data differs from this host's. The operator picks a side to keep."""
     me = situation.me
     launcher = situation.launcher
     up = situation.having(MemberStanding.UP)
@@ -494,7 +501,10 @@ def _survivors(situation: Situation) -> list[str]:
 
 
 def _ask_a_member(situation: Situation) -> Step:
-    """Return the step for this host if it was removed or has moved, in which case firewalls may hide the members."""
+    """Return the step for this host after it was removed or has changed its address.
+
+    In both cases the members' firewalls may block this host, so they can appear to be down.
+    """
     me = situation.me
     launcher = situation.launcher
     members = situation.having(MemberStanding.UP, MemberStanding.OUTSIDE) or situation.having(MemberStanding.SILENT)

@@ -1,6 +1,6 @@
 """The API through which operators and applications manage members and tokens, available on any node.
 
-Every change accepts an `author` and a `reason`, which are recorded in the audit trail along with this node's name.
+Most changes accept an `author` and a `reason`, which are recorded in the audit trail along with this node's name.
 
 The methods may be called from any thread. They raise `Unavailable` (also until a new cluster's genesis is committed),
 `OutcomeUnknown`, and `Rejected` with a stable code.
@@ -40,11 +40,11 @@ DEFAULT_TOKEN_LIFETIME = 3600.0
 """Default lifetime of a token, in seconds."""
 POLL_INTERVAL = 0.05
 FEATURE_TIMEOUT = 1.0
-"""Seconds to wait for a feature. Running members report a requested feature within tens of milliseconds."""
+"""Default seconds to wait for a feature to be enabled. Running members report it within tens of milliseconds."""
 MEMBER_CHANGE_TIMEOUT = 15.0
 """Default seconds to wait for a membership change.
 
-A removal takes a second or two, or as long as a generation that the member has to endorse first.
+A removal takes a second or two. If the member first has to endorse a generation, it takes as long as that generation.
 """
 list_ = list
 """Alias of the built-in `list`, which the method `Members.list` shadows inside its class."""
@@ -123,7 +123,10 @@ class Members:
     aget = twin(get)
 
     def features(self) -> list_[Feature]:
-        """Return the features that are enabled or that some member supports, by name (see `membership.features`)."""
+        """Return the features that are enabled or that any member has reported, sorted by name.
+
+        See `membership.features` for how features work.
+        """
         return listed(read(self._host))
 
     afeatures = twin(features)
@@ -200,8 +203,8 @@ class Members:
         been restarted (see `membership.product`). The call is idempotent.
 
         Raises:
-            Rejected: A member runs a version without this method (code `feature-missing`), or some members still run
-                under the name from before an earlier rename (`renaming`).
+            Rejected: A member runs a version without this method (code `feature-missing`), some members still run
+                under the name from before an earlier rename (`renaming`), or `product` is malformed (`bad-product`).
         """
         if product_name(self.facts().product) != product_name(product):
             self.enable_feature(RENAME_PRODUCT)
@@ -272,7 +275,7 @@ class Members:
     apreferred = twin(preferred)
 
     def log(self, limit: int = 100) -> list_[MembershipChange]:
-        """Return the last `limit` changes to members and certificates from the audit trail, newest first."""
+        """Return the newest `limit` changes to members and certificates from the audit trail, newest first."""
         limit = to_count(limit, "limit")
         return self._host.query(MACHINE, lambda rows, time: audit_trail.read_newest(rows, limit))
 
@@ -445,8 +448,9 @@ class Members:
         Raises:
             Rejected: Too few other members are up to commit the removal or endorse the next certificates (code
                 `would-lose-quorum`), the member itself must endorse them but is down (`endorsement-needed`), there is
-                no quorum (`no-quorum`), it is the last voter (`last-voter`), another member is being removed
-                (`change-under-way`), or the member is running and has the only copy of some files (`only-there`).
+                no quorum (`no-quorum`), it is the last voter (`would-lose-quorum` or `last-voter`), another member is
+                being removed or made an observer (`change-under-way`), or the member is running and has the only copy
+                of some files (`only-there`).
             Unavailable: The removal did not complete within `wait_s` seconds. It is already committed, and the leader
                 continues with it.
         """
@@ -604,7 +608,10 @@ class Tokens:
         self._host = host
 
     def list(self) -> list[Invitation]:
-        """Return the open, used and revoked invitations, and those that expired within the last day."""
+        """Return the stored invitations, whether open, used, revoked or expired.
+
+        An invitation is kept for at least a day after it expires, and is deleted when a later one is created.
+        """
         return self._host.query(MACHINE, lambda rows, time: ClusterTables(rows).invitations())
 
     alist = twin(list)  # noqa: A003

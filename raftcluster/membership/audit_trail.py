@@ -4,7 +4,7 @@ The state machine stores the trail along with the changes. A decision is propose
 
     ["attributed", [author, origin, reason], [verb, ...]]
 
-The inner command is applied as usual, and also leaves an audit entry. The individual steps of a generation are not
+The inner command is applied as usual, and also leaves an audit entry. The routine steps of a generation are not
 wrapped in this way and leave no entry.
 
     audit    number (8 bytes, big-endian) -> `MembershipChange`; the newest `MAX_ENTRIES`
@@ -28,7 +28,7 @@ COUNT: Final = b"audited"
 MAX_ENTRIES: Final = 1_000
 """Number of entries kept, enough for years in a mail cluster. Older ones remain in the nodes' event logs."""
 NOTE_BYTES: Final = 1_024
-"""Maximum size of the author, the origin and the reason, each."""
+"""Maximum size in bytes of each of an entry's author, origin and reason."""
 ITSELF: Final = "raftcluster"
 """The author of changes that the cluster makes automatically."""
 
@@ -46,9 +46,9 @@ class MembershipChange(TableRow):
     action: str
     """The kind of change (see `ACTIONS`)."""
     subject: str
-    """A member's name, a generation or a token."""
+    """What the change applies to, such as a member's name, a generation or a token."""
     author: str
-    """A user, a joining host's name, or `ITSELF`."""
+    """Who made the change: a user, the name of a joining host, or `ITSELF`."""
     origin: str
     """The node that received the request, or the address of a host that was not yet a member."""
     reason: str
@@ -62,7 +62,10 @@ def attributed(command: Value, author: str, origin: str, reason: str) -> Value:
 
 
 def opened(command: Value) -> tuple[list[str] | None, Value]:
-    """Undo `attributed`: return [author, origin, reason], or None if `command` is not wrapped, and the command."""
+    """Unwrap a command that was wrapped by `attributed`, and return ([author, origin, reason], inner command).
+
+    If `command` is not wrapped, return (None, `command`).
+    """
     if not isinstance(command, list) or not command or command[0] != ATTRIBUTED:
         return None, command
     if len(command) != 3:
@@ -72,7 +75,7 @@ def opened(command: Value) -> tuple[list[str] | None, Value]:
 
 
 def is_repeated(tables: ClusterTables, verb: str, arguments: list[Any]) -> bool:
-    """Return whether the audit trail already has this decision.
+    """Return True if the command repeats a join or a readmission that is already in the audit trail.
 
     Duplicates occur because a host that is joining or being readmitted retries its request until it gets an answer.
     """
@@ -90,7 +93,7 @@ def is_repeated(tables: ClusterTables, verb: str, arguments: list[Any]) -> bool:
 def keep(
     tables: WritableClusterTables, time: int, verb: str, arguments: list[Any], result: Value, note: list[str]
 ) -> None:
-    """Store an entry for a command that was applied."""
+    """Add an audit entry for a command that was applied, unless `ACTIONS` has no description for it."""
     describe = ACTIONS.get(verb)
     if describe is None or (description := describe(tables, arguments, result)) is None:
         return
@@ -204,5 +207,5 @@ ACTIONS: Final[Mapping[str, Callable[[ClusterTables, list[Any], Value], tuple[st
 }
 """For each verb, the function that describes an applied command from its arguments (`given`) and its result.
 
-The function returns the entry's action and subject, or None if the command changed nothing.
+The function returns the entry's action and subject, or None if the command should leave no entry.
 """

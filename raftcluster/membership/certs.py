@@ -70,13 +70,13 @@ class Certificate:
     """SHA-256 of the public key, hexadecimal."""
     not_before: float
     not_after: float
-    """Seconds since the epoch."""
+    """End of the validity period, in seconds since the epoch."""
     days_left: float
 
 
 @dataclass(frozen=True, slots=True)
 class GenerationSummary:
-    """One generation in the table of `Certs.show`."""
+    """Summary of one certificate generation, as listed by `Certs.show`."""
 
     generation: int
     phase: str
@@ -90,7 +90,7 @@ class GenerationSummary:
     """Why the generation was aborted, if it was."""
     begun: str
     took_s: float | None
-    """Cluster time from the generation's first log entry to its last; None unless it came into force."""
+    """How long the rollout took, in seconds of cluster time. None if the generation has not come into force."""
     days_left: float | None
     """Days until the generation's first certificate expires; None if it has no certificates."""
 
@@ -111,7 +111,8 @@ class Hierarchy:
     due: bool
     """True if the leader has a reason to renew the certificates.
 
-    The reasons are that the generation names a removed member, is past two thirds of its lifetime, or is not valid yet.
+    The reasons are that the generation in force includes a removed member, is past two thirds of its lifetime, or has a
+    certificate that has expired or is not valid yet.
     """
     generations: list[GenerationSummary]
 
@@ -180,7 +181,8 @@ class Certs:
     def rotate(self, *, exclude: Sequence[str] = (), reason: str = "", author: str = "") -> int:
         """Start a new certificate generation and return its number immediately. Use `wait` to wait for completion.
 
-        The generation is aborted if a participating member does not answer in time. In that case, exclude that member.
+        The generation is aborted if a participating member does not send its certificate request in time. In that case,
+        try again with that member excluded.
 
         Args:
             exclude: The names or ids of members to leave out.
@@ -371,11 +373,14 @@ class CertificateReport:
     """The generation whose certificate the node presents."""
     trusted: list[int]
     manifests: int
-    """Number of verified links in the manifest chain, each endorsed by a majority of the preceding voters."""
+    """Number of links in the manifest chain, or 0 if the chain failed verification.
+
+    Each link after the first is verified to be endorsed by a majority of the preceding voters.
+    """
     first_generation: int
     last_generation: int
     voters: list[str]
-    """Node ids in the newest manifest."""
+    """The node ids of the voters in the newest manifest."""
     files: int
     """Number of files searched for a root's private key."""
     expires: str
@@ -386,8 +391,9 @@ class CertificateReport:
 def verify(path: str | os.PathLike[str]) -> CertificateReport:
     """Check the keys, certificates and manifest chain in a node's directory, whether or not the node is running.
 
-    Problems are reported, not raised. Raises `StorageRefusal` if `path` is not a node's directory. May be called from
-    any thread, and needs no lock, even while the node is replacing its certificates.
+    Problems with these are reported, not raised. Raises `StorageRefusal` if `path` is not a node's directory or its
+    node.json is damaged. May be called from any thread, and needs no lock, even while the node is replacing its
+    certificates.
     """
     with DataDirectory.look(path) as directory:
         node = directory.read_node()

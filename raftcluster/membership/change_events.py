@@ -38,7 +38,7 @@ class ObservedCluster:
     minted: str
     """SHA-256 of the pending generation's root; "" until it is minted."""
     destroyed: str
-    """Event id of the decision to destroy the cluster; "" without one."""
+    """Event id of the decision to destroy the cluster, or "" if there is no such decision."""
     reason: str
 
     @classmethod

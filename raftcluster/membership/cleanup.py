@@ -102,8 +102,9 @@ def wipe(
 ) -> None:
     """Perform teardown steps 4 and 5, except for the firewall rules, in a marked directory that no process is using.
 
-    `on_finished` is called when only the marker is left. The marker is removed last, so that a crash leaves the
-    directory marked. Idempotent. Raises `OSError`.
+    `on_finished` is called once the node's data is gone, before the marker is removed. The marker is removed last, so
+    that a crash leaves the directory marked. With `stay_marked`, the marker and the directory are kept, and
+    `on_finished` is not called. Idempotent. Raises `OSError`.
     """
     root = Path(path)
     if not is_marked(root):

@@ -5,7 +5,7 @@
                       is used for a member that rejoins, and for an empty host that replaces its former self.
     recover, preview  `changes_only_on` checks for later changes. `files_only_elsewhere` counts the files that the
                       survivor lacks. Those are no reason to refuse: they stay on their hosts, and `rejoin` keeps them.
-    founding          needs no check, because an empty host never founds a cluster once it has heard of any member.
+    founding          needs no check, because a cluster is founded only if no listed host is known to have its data.
 
 Only members that respond are checked, so a dead one can always be given up. `check_nothing_lost` turns the results into
 a refusal, which the `force` option overrides.
@@ -86,7 +86,10 @@ def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float)
 
 
 def files_only_elsewhere(kind: CountedFiles, records: Iterable[tuple[bytes, bytes]], directory: Path) -> str:
-    """Return a sentence about the recorded files that the stopped node in `directory` lacks, or "" if it has all."""
+    """Return a sentence that counts the recorded files missing from the stopped node in `directory`.
+
+    Returns "" if none is missing.
+    """
     files = filter(None, (kind.file_of(key, value) for key, value in records))
     if number := kind.count_absent(directory, (name for name, _ in files)):
         return f"{kind.name} that are lost unless a host that has them rejoins with its data directory: {number}"

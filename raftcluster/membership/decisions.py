@@ -75,7 +75,10 @@ POSTDATED_ALARM: Final = (
     "Check the clocks; the certificate is renewed once a majority of the members runs"
 )
 GATHER_TIMEOUT_MS: Final = 3_000
-"""How long a generation with a joiner waits for other invited hosts, so hosts installed together can share it."""
+"""How long a generation that admits a host waits for other invited hosts before it is minted.
+
+This lets hosts that are installed together join in the same generation.
+"""
 ISOLATED_ALARM_DELAY: Final = 15.0
 """Seconds of isolation after which a node raises an alarm."""
 ISOLATED_ALARM: Final = (
@@ -172,7 +175,7 @@ def _check_links(local: NodeState) -> list[Action]:
 
 
 def _report_program(view: ClusterView, me: Member, local: NodeState) -> list[Action]:
-    """Report the running application if its version or features differ from those in the tables."""
+    """Propose a `report` command if the application's version or features differ from those in the tables."""
     features = reportable(view, local.features, local.default_features)
     if not me.generation or not local.product:
         return []
@@ -224,7 +227,7 @@ def _certificates(view: ClusterView, active: Generation, me: Member, local: Node
 
 
 def _request_certificate(view: ClusterView, me: Member, local: NodeState) -> list[Action]:
-    """Request a certificate in the pending generation, unless the tables already have the request stored on disk."""
+    """Request a certificate in the pending generation, unless this node's request is already in the tables."""
     pending = view.pending
     if pending is None or pending.phase != "collect" or pending.number in local.stored:
         return []
@@ -262,7 +265,7 @@ def _endorse_amendment(view: ClusterView, me: Member) -> list[Action]:
 
 
 def _delete_old_generations(view: ClusterView, active: Generation, local: NodeState) -> list[Action]:
-    """Delete the keys of the generations that are neither in force nor pending."""
+    """Delete the keys of past generations: those that the tables know, and that are neither in force nor pending."""
     needed = {active.number}
     if view.pending is not None:
         needed.add(view.pending.number)
@@ -272,7 +275,11 @@ def _delete_old_generations(view: ClusterView, active: Generation, local: NodeSt
 
 
 def _generations_to_use(view: ClusterView, active: Generation, local: NodeState) -> UseGenerations:
-    """Trust both roots once the new one is stored; present the new certificate once all members trust it."""
+    """Return which generation this node should present, and which roots it should trust.
+
+    The node trusts both roots once it has stored the pending one. `_is_time_to_present` decides when it switches
+    certificates.
+    """
     pending = view.pending
     if pending is None or not pending.root or pending.number not in local.rooted:
         return UseGenerations(present=active.number, trust=(active.number,))

@@ -28,11 +28,14 @@ from raftcluster.membership.records import Destruction, rejected
 from raftcluster.membership.tables import FACTS, ClusterView, Commands, WritableClusterTables
 
 FAREWELL_TIMEOUT: Final = 5.0
-"""Seconds that a node waits for unlinked members, and that a leader waits for the others to see all reports."""
+"""Seconds that a node waits for the reports of members without a link before it wipes itself.
+
+A leader that still has links waits this much longer, so that its peers can see all reports.
+"""
 DESTROY_TIMEOUT: Final = 30.0
 """Seconds after which a node that has recorded the destruction wipes itself regardless of the other members."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")
-"""The only commands that are applied while the cluster is being destroyed."""
+"""The commands that can still change the tables while the cluster is being destroyed."""
 SIGNATURE_BYTES: Final = 1_024
 
 
@@ -134,7 +137,7 @@ def _signed(tables: WritableClusterTables, time: int, node_id: str, public: byte
 
 
 def _recorded(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Record a node's report that it has durably stored the destruction."""
+    """Store a node's report that it has durably archived the tombstone and the destruction event."""
     decided = _decided(tables, node_id)
     if node_id not in decided.recorded:
         tables.put(FACTS, b"destroyed", replace(decided, recorded=sorted([*decided.recorded, node_id])).pack())

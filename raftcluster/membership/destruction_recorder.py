@@ -23,7 +23,10 @@ from raftcluster.storage.directory import (
 
 
 class DestructionRecorder:
-    """Signs and archives the tombstone, and marks the data directory. Runs on the reconciler's thread."""
+    """Signs and archives the tombstone, and marks the data directory.
+
+    In a running node, it is used on the reconciler's thread.
+    """
 
     def __init__(
         self,

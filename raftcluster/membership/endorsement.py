@@ -33,8 +33,8 @@ def manifest(view: ClusterView, requests: Mapping[str, bytes]) -> bytes:
 def endorse_generation(view: ClusterView, node_id: str, keystore: Keystore) -> list[Value]:
     """Verify the pending generation, and return this node's endorsement as [public key, signature].
 
-    The list is empty if this node is not a voter in the previous manifest, or if a majority has already endorsed the
-    generation.
+    The list is empty if this node is not a voter in the previous manifest, or if the generation is already past the
+    `trust` phase.
     """
     pending = view.pending
     assert pending is not None and view.active is not None and view.head is not None, "there is a generation to trust"

@@ -54,7 +54,10 @@ class Feature:
 
 
 def checked(names: Collection[Value]) -> list[str]:
-    """Validate feature names and return them sorted and deduplicated. Raises `Rejected` if any is invalid."""
+    """Validate feature names, and return them sorted and deduplicated.
+
+    Raises `Rejected` if a name is invalid, or if there are more than `MAX_FEATURES`.
+    """
     if isinstance(names, str) or not all(isinstance(name, str) and _NAME.fullmatch(name) for name in names):
         raise Rejected(
             "a feature's name has lower case letters, digits, dots, dashes and underscores, 63 at most",

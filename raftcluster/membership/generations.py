@@ -67,7 +67,7 @@ SWITCH_TIMEOUT_MS: Final = 5_000
 RETIRE_TIMEOUT_MS: Final = 10_000
 """Timeout of the `switch` phase. After it, a generation comes into force once a majority of the voters presents it."""
 MAX_ASLEEP_MS: Final = 7 * 86_400_000
-"""How long a member that missed generations can be readmitted with its last key. After that, it needs a token."""
+"""How long a member that missed a generation can still be readmitted with its old key. After that, it needs a token."""
 
 
 # ---- the first generation
@@ -332,8 +332,8 @@ def start_generation(tables: WritableClusterTables, time: int, txid: str, *, pat
     """Return a new generation in the `collect` phase. It is registered as pending, but the caller must store it.
 
     Voters and learners take part if they have a certificate and are awake, and observers if they have a standing
-    request. If a request is still missing at the deadline, a `patient` generation is aborted, and any other proceeds
-    without that member.
+    request. If a request is still missing at the deadline, a `patient` generation is aborted. Any other proceeds
+    without that member, provided that enough members remain.
 
     Raises `Rejected` if too few members take part to endorse the generation, since it would then wait forever.
     """
@@ -646,7 +646,7 @@ def _trusted(tables: WritableClusterTables, time: int, number: int, node_id: str
 
 
 def awaited_members(tables: ClusterTables, generation: Generation) -> set[str]:
-    """Return the members that a generation waits for: all participants except observers."""
+    """Return the ids of the nodes whose reports a generation waits for: its `members`, except observers."""
     return set(generation.members) - tables.observers()
 
 
@@ -671,7 +671,7 @@ def advance(tables: WritableClusterTables, time: int, pending: Generation) -> No
 
 
 def _switch(tables: WritableClusterTables, time: int, number: int) -> Value:
-    """Enter the `switch` phase on a majority of endorsements, without waiting for members that are down."""
+    """Enter the `switch` phase if a majority has endorsed the generation, even if some members do not trust it yet."""
     pending = tables.check_pending(number)
     if pending.phase == "switch":
         return None

@@ -61,7 +61,8 @@ class StoredTrust:
 class Keystore:
     """Reads and writes one node's `certificates` folder.
 
-    Only one thread may use it at a time. Once the reconciler is running, that is the reconciler's thread.
+    Unless a method says otherwise, only one thread may use it at a time. Once the reconciler is running, that is the
+    reconciler's thread.
     """
 
     def __init__(self, directory: DataDirectory, cluster_id: str, node_id: str) -> None:
@@ -100,7 +101,10 @@ class Keystore:
         return read_file(file)
 
     def forget_used_spare(self) -> None:
-        """Delete the spare key if a certificate has used it. Keep an unused one: a generation may be minted for it."""
+        """Delete the spare key if it already has a certificate.
+
+        An unused spare key is kept, because a generation may be about to certify it.
+        """
         if not self.spare():
             self.forget([UNNUMBERED])
 

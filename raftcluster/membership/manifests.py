@@ -127,6 +127,6 @@ def _has_types(values: Value, kinds: tuple[type, ...]) -> bool:
 
 
 def _has_type(value: Value, kind: type) -> bool:
-    """Return True if `value` has type `kind`. A bool never matches, nor does a negative int, as ints are counts."""
+    """Return True if `value` has type `kind`. Bools and negative ints never match, since the ints here are counts."""
     is_negative = isinstance(value, int) and value < 0
     return isinstance(value, kind) and not isinstance(value, bool) and not is_negative

@@ -26,7 +26,7 @@ MAX_TOKEN_LIFETIME: Final = 30 * 86_400
 MAX_INVITED_ADDRESSES: Final = 16
 """Maximum number of addresses in one invitation."""
 EXPIRED_TOKEN_RETENTION_MS: Final = 86_400_000
-"""How long an expired invitation is kept, so that a joiner that missed the answer can retry its request."""
+"""How long an invitation is kept after it expires, so that a joiner whose answer was lost can still retry."""
 
 
 def store_invitation(

@@ -23,7 +23,7 @@ def own_fields(
 
 
 def mail_field(mail: bool) -> dict[str, bool]:
-    """Return the field that marks a cluster without mail in node.json and the hello. Other clusters omit it."""
+    """Return the field that marks a cluster without mail in node.json and in the hello, or `{}` if it has mail."""
     return {} if mail else {"mail": False}
 
 

@@ -59,7 +59,10 @@ CLOSE_TIMEOUT: Final = 0.5
 READMISSION_INTERVAL: Final = 4.0
 """Seconds between an isolated node's requests for readmission."""
 READMISSION_BACKOFF_FACTOR: Final = 3
-"""Multiplier for `READMISSION_INTERVAL` while the members wait for a voter, because they record every refusal."""
+"""Multiplier for `READMISSION_INTERVAL` after a refusal because too few voters are up to endorse a generation.
+
+The node then asks less often, because the members record every refusal.
+"""
 GENESIS: Final = "genesis"
 """File in the founder's data directory that contains the cluster's first command."""
 REMOVED: Final = "REMOVED"
@@ -79,7 +82,10 @@ OVERTAKEN: Final = frozenset(
         "endorsement-needed",
     ]
 )
-"""Error codes meaning that a report lost a race with other log entries. The node then rereads the tables."""
+"""Error codes meaning that a proposed command lost a race with other log entries.
+
+They raise no alarm. The next step simply rereads the tables.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +102,10 @@ class VoterStatus:
     caught_up: frozenset[str]
     """The learners that have all but the newest entries, as far as the leader knows."""
     clock_ahead: bool = False
-    """True if this node is the leader and certificates dated by its clock might not be valid yet for a quorum."""
+    """True if this node is the leader and its clock may be ahead.
+
+    Certificates that it mints might then not be valid yet according to the clocks of a quorum.
+    """
 
 
 class VoterControl(Protocol):
@@ -207,8 +216,8 @@ class Reconciler(Background):
     def close(self) -> None:
         """Stop after the current action. Idempotent.
 
-        Waits only briefly for a pending commit. Without a quorum it would not happen, and with one it may still happen
-        later, just as after a crash.
+        Waits only briefly for a proposal in flight. Without a quorum it would never commit, and with a quorum it may
+        still commit later, just as after a crash.
         """
         super().close()
         self._answers.put(OutcomeUnknown("the node was closed meanwhile", subject=self._host.name))
@@ -301,9 +310,9 @@ class Reconciler(Background):
         check_understood(names, self._features, self._host.name)
 
     def other_chains(self) -> frozenset[str]:
-        """While this node is isolated, return the ids of the peers that lack its latest manifest.
+        """Return the ids of the peers whose manifest chain is older than this node's, or has forked from it.
 
-        May be called from any thread.
+        The set is empty unless this node's last request for readmission was refused. May be called from any thread.
         """
         return self._readmission.other_chains if self.refusal else frozenset()
 
@@ -454,7 +463,7 @@ class Reconciler(Background):
                 raise AssertionError(action)
 
     def _propose(self, command: Value, reason: str | None = None) -> None:
-        """Propose a command and wait for its outcome, unless the node is closed.
+        """Propose a command and wait for its outcome. Closing the reconciler ends the wait with an error.
 
         If `reason` is given, even as an empty string, the audit trail attributes the command to the cluster itself.
         """
@@ -489,16 +498,16 @@ class Reconciler(Background):
         log.info("generation %d minted for %d nodes; its root key is gone with the child", number, len(requests))
 
     def _is_first_report(self, view: ClusterView, product: Value, features: Collection[Value]) -> bool:
-        """Return True for the report in which the only member of a new cluster names the default features."""
+        """Return True if this node is the only member, and reports an unchanged product and only default features."""
         products = [member.product for member in view.live().values()]
         return products == [product] and set(features) <= set(self._default_features)
 
     def _request_readmission(self, view: ClusterView) -> None:
         """Ask the peers to readmit this node, starting with those to which it has no link.
 
-        Runs at most once per `READMISSION_INTERVAL`, because the node may simply be cut off. Each hung peer costs a
-        timeout, so only one observer is asked each time, and it is asked last. An observer helps if all voters have
-        been replaced.
+        Runs at most once per `READMISSION_INTERVAL`, because the node may simply be cut off. A node that is being
+        removed asks more often. Each hung peer costs a timeout, so only one observer is asked each time, and it is
+        asked last. An observer helps if all voters have been replaced.
         """
         is_waiting = self.refusal is not None and self.refusal.code == "endorsement-needed"
         is_leaving = view.removing == self._host.id

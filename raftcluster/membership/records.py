@@ -28,7 +28,10 @@ class TableRow:
 
     __match_args__: ClassVar[tuple[str, ...]]
     NOUN: ClassVar[str]
-    """The row's name in rejection messages. Those are replicated, so this must not change if the class is renamed."""
+    """What the row type is called in error messages.
+
+    Those messages are part of replicated results, so this name must stay the same if the class is renamed.
+    """
 
     def pack(self) -> bytes:
         """Serialize the row for storage."""
@@ -110,7 +113,10 @@ class Generation(TableRow):
     members: Sequence[str]
     """Ids of the participating members, not counting `joiners` or those that are `excluded` or `leaving`."""
     begun: int
-    """Cluster time at which the generation started. All its times are in milliseconds, and 0 for future steps."""
+    """Cluster time at which the generation started, in milliseconds.
+
+    `minted`, `switching` and `retired` use the same unit, and are 0 until the generation reaches that step.
+    """
     patient: bool = True
     """Whether a request missing at the deadline aborts the generation. If False, that member is excluded instead."""
     joiners: Mapping[str, str] = field(default_factory=dict)

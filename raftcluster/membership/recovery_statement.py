@@ -53,7 +53,10 @@ CONTEXT: Final = "raftcluster-recovered-v1"
 POLL_INTERVAL: Final = 2.0
 """Seconds between link checks. A member that has no link at two consecutive checks is queried."""
 RETRY_INTERVAL: Final = 5.0
-"""Seconds between queries to a host. Two clusters that can reach each other may both accept changes for this long."""
+"""Seconds between two queries to the same host.
+
+Two clusters that can reach each other may both accept changes for this long before one of them notices.
+"""
 GIVEN_UP: Final = "given_up"
 """Field of `recovered_from` in node.json: the addresses of the other members, by name.
 
@@ -63,15 +66,18 @@ has a field of the same name that says whether there are any such members.
 FORMER_KEYS: Final = "former_keys"
 """Field of `recovered_from` in node.json: the id and hexadecimal pins of every other member, by name."""
 GIVEN_UP_DAYS: Final = 90
-"""Days for which members that were given up may still reappear. No certificate is valid for longer."""
+"""Days after a recovery during which a member that was given up may reappear. No certificate is valid for longer."""
 ACCEPTS_CHANGES: Final = "accepts_changes"
 """Greeting field that is True if the node is linked with a quorum and is not yielding to another cluster."""
 GIVE_WAY_DELAY: Final = 20.0
-"""Seconds that the original cluster is given to yield on its own before this one yields to it."""
+"""Seconds that a recovered or restored cluster waits for the original to stop accepting changes before it yields."""
 _PIN: Final = "pin"
 """Field that the inquiry adds to a received greeting: the fingerprint of the key that the host used."""
 RECOVERED_MEMBERS: Final = "recovered_members"
-"""Field of node.json that persists the inquiry's findings, so that a restart does not resume accepting changes."""
+"""Field of node.json that stores the members known to have been recovered as a new cluster.
+
+It keeps the node from accepting changes again after a restart.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +126,10 @@ class RecoveryStatement:
 
 
 def public_statement(path: Path, node: Mapping[str, Any]) -> dict[str, Value]:
-    """Return the greeting's fields about a recovery in the data directory `path`, if any. `node` is its node.json."""
+    """Return the fields with which this node's greeting announces its recovery, or `{}` if it has no statement.
+
+    `path` is the node's data directory, and `node` is the content of its node.json.
+    """
     file = path / STATEMENT
     if not exists(file):
         return {}

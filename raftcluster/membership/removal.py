@@ -124,7 +124,10 @@ class Quorum:
 
 
 def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
-    """Raise `Rejected` if one of two voters has given up its vote. `change` names what needs the consent of both."""
+    """Raise `Rejected` if one of two voters has given up its vote for a planned stop.
+
+    `change` describes the operation that needs both voters, for the error message.
+    """
     for member in view.away(quorum.voters):
         (partner,) = (view.members[node_id].name for node_id in quorum.voters)
         raise rejected(

@@ -58,7 +58,7 @@ def invitation_verb(observer: bool) -> str:
 
 
 def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -> None:
-    """Raise `Rejected` if too few members are up, as this node sees it, to give `member` this role."""
+    """Raise `Rejected` if `member` cannot be given `role` now, judging by the members that this node sees as up."""
     names = {row.node_id: row.name for row in view.members.values()}
     if member.role != "learner":  # A change in progress may always be reverted.
         check_nobody_away(view, quorum, "a change of role")
@@ -169,7 +169,10 @@ def _begin_demotion(tables: WritableClusterTables, member: Member) -> None:
 
 
 def _check_no_generation(tables: ClusterTables) -> None:
-    """Raise `Rejected` while a generation is pending, since roles determine its manifest and who it waits for."""
+    """Raise `Rejected` if a generation is pending.
+
+    Roles must not change then, because they determine the generation's manifest and the members that it waits for.
+    """
     if (pending := tables.pending()) is not None:
         raise busy(pending)
 

@@ -48,9 +48,9 @@ class _PeerAnswer(NamedTuple):
 
 
 def stored_launcher(path: Path, node: Mapping[str, Any], *, has_app: bool = False) -> Launcher:
-    """Return the launcher for the node in `path`, whose node.json is `node`.
+    """Return the launcher for the node in `path`. `node` is the content of its node.json.
 
-    A product other than raftcluster is assumed to have classes of its own.
+    A product other than raftcluster is assumed to be an embedding application, as if `has_app` were set.
     """
     has_app = has_app or product_name(node["product"]) != product_name(PRODUCT)
     return Launcher.find(path, node["name"], app=SOME_APP if has_app else "")
@@ -140,10 +140,10 @@ def _ask_all(peers: Sequence[Peer], node: Mapping[str, Any], keystore: Keystore)
 
 
 def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer:
-    """Dial a peer, and return what can be learned from it.
+    """Dial a peer, and return what it reveals about its own state and about this node's membership.
 
-    If the peer's certificates are newer than this node's, this node's key may have been replaced, in which case only a
-    token is certain to admit it.
+    If the peer's certificates are newer than this node's, this node is reported as `UNACCEPTED`. Its key may have been
+    replaced, so only a token is certain to admit it.
     """
     origin = node["listen"][0]
     try:

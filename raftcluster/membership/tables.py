@@ -45,7 +45,7 @@ OBSERVER_TOKENS: Final = b"observer-tokens"
 MAX_INVITATIONS: Final = 256
 """Maximum number of tokens kept, including used and expired ones. Bounds the scan that each invitation makes."""
 MAX_OLD_GENERATIONS: Final = 16
-"""Number of old generations kept for operators. Nodes find what they need from older ones in the chain."""
+"""Number of past generations kept for operators to inspect. Nodes need only the chain to verify older ones."""
 MAX_CHAIN_LINKS: Final = 512
 """Maximum number of links kept in the manifest chain, enough for years of renewals.
 
@@ -159,7 +159,7 @@ class ClusterTables:
         return [Generation.unpack(value) for _, value in self.scan(GENERATION, limit=2 * MAX_OLD_GENERATIONS)]
 
     def reported(self) -> dict[str, list[str]]:
-        """Return the features that each member's application supports, by node id (see `features`)."""
+        """Return the features that each member has reported, by node id (see `features`)."""
         row = self.get(FACTS, b"features")
         return {} if row is None else dict(unpack(row))
 
@@ -289,11 +289,14 @@ class WritableClusterTables(ClusterTables):
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """A point-in-time copy of the tables, without invitations. Pass `ClusterView.read` to `Host.query` for one."""
+    """A point-in-time copy of the cluster's tables, without the invitations.
+
+    To get one, pass `ClusterView.read` to `Host.query`.
+    """
 
     facts: ClusterFacts | None
     revision: int
-    """Number of commands applied. Shows which of two views is newer, even across restarts."""
+    """Counter that each successful `cluster` command increments. Tells which view is newer, even across restarts."""
     members: dict[str, Member]
     active: Generation | None
     pending: Generation | None
@@ -314,7 +317,10 @@ class ClusterView:
     enabled: Sequence[str] = ()
     """The enabled features."""
     invited: int = 0
-    """While a generation collects joiners, the number of open invitations, whose hosts may join in it too."""
+    """Number of open invitations, whose hosts could still join in the pending generation.
+
+    It is 0 unless that generation is in the `collect` phase and already has a joiner.
+    """
     products: Sequence[str] = ()
     """The product's valid names while it is being renamed."""
     demoting: str = ""
@@ -371,13 +377,13 @@ class ClusterView:
         return [generation for generation in generations if generation is not None and generation.root]
 
     def awaited(self) -> set[str]:
-        """Return the members that the pending generation waits for: all participants except observers."""
+        """Return the ids of the nodes that the pending generation waits for: its `members`, except observers."""
         return set() if self.pending is None else set(self.pending.members) - self.observers()
 
     def away(self, voters: Collection[str]) -> list[Member]:
-        """Return the member that gave up its vote for a planned stop, if its partner is the only one of `voters`.
+        """Return the voter of a two-voter cluster that gave up its vote for a planned stop, as a list of at most one.
 
-        `voters` are the Raft engine's voters. The list has at most one member. `raftcluster.node.planned_stop`
+        `voters` are the Raft engine's voters, among which only its partner remains. `raftcluster.node.planned_stop`
         describes this state.
         """
         # Such a member is still a voter according to its row, but no longer in the engine.

@@ -65,7 +65,10 @@ class DestructionStatement(TableRow):
 
     @classmethod
     def of_view(cls, view: ClusterView) -> Self:
-        """Build the statement for a cluster being destroyed. It is the same on all nodes, as the tables are frozen."""
+        """Build the statement for a cluster that is being destroyed.
+
+        It is the same on all nodes, because the rows that it is built from no longer change.
+        """
         assert view.facts is not None and view.destruction is not None and view.head is not None
         decided = view.destruction
         members = {member.node_id: [member.name, member.host, member.port] for member in view.live().values()}
@@ -134,10 +137,11 @@ class Tombstone:
         return DestructionStatement.read(self.statement)
 
     def verify(self, known: ManifestLink, cluster_id: str) -> DestructionStatement:
-        """Verify from the trusted link `known` that the cluster `cluster_id` was destroyed, and return the statement.
+        """Verify that the tombstone proves the destruction of the cluster `cluster_id`, and return its statement.
 
-        Raises `Rejected` with the code `tombstone-other` (it is for another cluster), `tombstone-unsigned` (signed by
-        less than a majority), or a code from `manifest_chain` if the chain does not follow from `known`.
+        The chain is followed from the trusted link `known`. Raises `Rejected` with the code `tombstone-other` (it is
+        for another cluster), `tombstone-unsigned` (signed by less than a majority), or a code from `manifest_chain` if
+        the chain does not follow from `known`.
         """
         statement = self.content()
         if statement.cluster_id != cluster_id:

@@ -56,7 +56,7 @@ FORMAT_WITH_FILES: Final = 2
 _FIRST_LINE: Final = b"raftcluster backup %d\n"
 MAGIC: Final = _FIRST_LINE % FORMAT
 PIECE_BYTES: Final = 128 * limits.KIB
-"""Size of the pieces in which files are read, and up to which smaller blocks are buffered."""
+"""Size of the pieces in which recorded files are read. Also the minimum amount of output buffered before a write."""
 LENGTH_BYTES: Final = 4
 SUM_BYTES: Final = 32
 NO_FEATURES: Final = pack([])
@@ -259,7 +259,11 @@ def chained(format_number: int, payloads: Iterable[bytes]) -> Iterator[bytes]:
 def save_and_verify(
     path: str | os.PathLike[str], content: Iterable[bytes], progress: Callable[[str], None] = lambda text: None
 ) -> Summary:
-    """Write a backup, then verify it, even if it is incomplete. Raises the same errors as `save` and `verify`."""
+    """Write a backup, verify it, and return its summary.
+
+    Raises the same errors as `save` and `verify`. A backup that lacks some files is verified before `BackupIncomplete`
+    is raised.
+    """
 
     def reported() -> Iterator[bytes]:
         size = 0
@@ -390,7 +394,10 @@ class BackupReader(Closing):
             raise _damaged(self._name, "its trailer counts other rows")
 
     def files(self) -> Iterator[StoredFile]:
-        """Yield the files, which come after the `chunks`. A file's pieces are readable until the next file is taken."""
+        """Yield the recorded files. Call this after `chunks` is exhausted.
+
+        Each file's `pieces` can be read only until the next file is requested.
+        """
         if not self._has_files:
             return
         saved: dict[str, int] = {}

@@ -2,8 +2,8 @@
 
 Every log entry is applied, even one that this node does not know to be committed, because a majority that is now gone
 may have acknowledged it. The tables of members, tokens and certificates, except for the audit trail, are then emptied
-and refilled by the new cluster's genesis. All of this is written to the tables as one durable unit, at a new index and
-in a new term, with this node as the only voter. The log is then reset to continue from there.
+and refilled by the new cluster's genesis. All of this is written to the tables in a single atomic checkpoint, at a new
+index and in a new term, with this node as the only voter. The log is then reset to continue from there.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class StoppedNode(Closing):
 
     @property
     def last_generation(self) -> int:
-        """The number of the last certificate generation."""
+        """The highest certificate generation number that the cluster has used."""
         return int(unpack(self.applier.tables("cluster").get("facts", b"last") or b"\x00"))
 
     def view(self) -> ClusterView:
@@ -131,7 +131,10 @@ class StoppedNode(Closing):
             start = last_key + b"\0"
 
     def doubts_clock(self, wall: int) -> bool:
-        """Return True if a cluster created by `found_cluster` would hold its time back rather than jump to `wall`."""
+        """Return True if the wall clock time `wall` is too far ahead of the stored cluster time to be trusted.
+
+        `found_cluster` then continues from the stored time instead of jumping to `wall`.
+        """
         return wall - self.applier.stamp > believed_ms(1, self._perishables, self.applier.tables)
 
     def set_time(self, now: int, extensions: Iterable[object]) -> None:
@@ -152,11 +155,11 @@ class StoppedNode(Closing):
     def found_cluster(self, genesis: Value, origin: Value, node_id: str, revision: int) -> None:
         """Persist the state as that of the new cluster that `genesis` creates, with `node_id` as its only voter.
 
-        The write is one durable unit. `origin` is the command that records the former cluster in the audit trail, and
-        `revision` is the revision to give the membership tables.
+        The tables are written in a single atomic checkpoint. `origin` is the command that records the former cluster in
+        the audit trail, and `revision` is the revision to give the membership tables.
 
         Raises:
-            StorageFull, StorageFailed: The state cannot be written. Nothing has changed.
+            StorageFull, StorageFailed: The state cannot be written. The tables are unchanged.
         """
         stamp = self.applier.stamp
         wall = int(time.time() * 1000)
@@ -189,7 +192,7 @@ class StoppedNode(Closing):
             )
 
     def reset_log(self) -> None:
-        """Reset the log to start at the tables' state, in a term without a vote. Idempotent."""
+        """Reset the log to start at the tables' checkpoint, with no vote cast in the current term. Idempotent."""
         assert self.anchor is not None, "the tables hold a state"
         appends: list[Record] = [("append", command, index, term) for command, index, term in self.anchor.entries()]
         term = max(self.term, self.anchor.term)
@@ -200,7 +203,10 @@ class StoppedNode(Closing):
             log.block()
 
     def _set_log_aside(self) -> None:
-        """Move the log segments to `former/`, newest first, so that an interruption exposes no later entries."""
+        """Move the log segments to `former/`.
+
+        Start with the newest, so that an interruption leaves a prefix of the log.
+        """
         for file in reversed(segment_files(self._directory.log)):
             self._directory.write(f"{FORMER}/log/{file.name}", read_file(file))  # The log may be on a separate disk.
             self._directory.remove(f"{Part.LOG}/{file.name}")
@@ -237,7 +243,10 @@ def check_finished(path: Path) -> None:
 
 
 def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None]], None]) -> bool:
-    """Start a write and wait for its result. Raises `StorageFull` or `StorageFailed`."""
+    """Start a write by calling `write` with a completion callback, and return the result passed to that callback.
+
+    Raises `StorageFull` or `StorageFailed` if the store reports a problem instead.
+    """
     ended = threading.Event()
     results: list[bool] = []
     troubles: list[tuple[str, str]] = []

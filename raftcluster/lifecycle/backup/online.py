@@ -52,6 +52,7 @@ def content(
     Raises:
         Unavailable: There is no quorum and `consistency` is not "local", or the state is not on disk within `deadline`
             seconds.
+        Rejected: The cluster is being destroyed.
     """
     end = time.monotonic() + deadline
     try:

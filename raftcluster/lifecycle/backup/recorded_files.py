@@ -111,7 +111,7 @@ def _size_if_intact(copy: BinaryIO, digest: bytes) -> int | None:
 
 
 def _content(copy: BinaryIO, name: str, digest: bytes) -> Iterator[bytes]:
-    """Yield the content of a copy that was intact a moment ago."""
+    """Yield the content of a copy that was just verified. Raises `StorageFailed` if it has changed since."""
     found = hashlib.sha256()
     copy.seek(0)
     while piece := copy.read(PIECE_BYTES):

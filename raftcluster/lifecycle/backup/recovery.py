@@ -79,7 +79,10 @@ _DECISION: Final[dict[str, type]] = {
     "decided_at": int,
     "why": list,
 }
-"""The fields of recover.json. "why" is [author, reason]. Older versions omit "why", "observers" and both dicts."""
+"""The fields of recover.json, with their types. "why" is [author, reason].
+
+Older versions omit "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
+"""
 
 _Answers = dict[str, DataLoss | None]
 """The other members that answer, by id, each with the changes that it has and this node lacks."""
@@ -138,7 +141,10 @@ class Preview:
     voters: list[str]
     """The names of the former cluster's voters."""
     quorum: int
-    """The number of voters that the former cluster needs. If that many can be started, do not recover: start them."""
+    """The number of voters that the former cluster needs for a quorum.
+
+    If that many can be started, start them instead of recovering.
+    """
     members: list[Survivor]
     """The members of the former cluster, including this node, sorted by name."""
     generation: int
@@ -266,7 +272,8 @@ def recover(
         machines, extensions, features: As for `backup.preview`.
         outlet: The system log that receives the recovery event, as for `Node.open`.
         force: If true, recover even if enough voters answer to form a majority with this node, or if a member that
-            answers has later changes. A node that has lost its certificate does not need this.
+            answers has later changes. A node that has lost its certificate needs this only if another member has
+            already been recovered.
         reason, author: Why the cluster is recovered, and by whom. Both are recorded in the audit trail.
 
     Returns:
@@ -393,7 +400,10 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
 
 
 def _has_certificate(keystore: Keystore) -> bool:
-    """Return False if this node has lost its certificate, so that it cannot link even with members that answer."""
+    """Return True if this node's key and certificates are intact.
+
+    Without them, it cannot link even with members that answer.
+    """
     try:
         keystore.check(keystore.trust())
     except RaftclusterError:
@@ -408,7 +418,10 @@ def _pins_over_time(member: Member, keystore: Keystore) -> list[str]:
 
 
 def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
-    """Return the voters, plus any that gave up its vote, since replacing a member needs its endorsement too."""
+    """Return the ids of the voters, including one that gave up its vote for a planned stop.
+
+    That member still counts, because replacing a member needs its endorsement too.
+    """
     return {*state.voters, *(each.node_id for each in view.away(state.voters))}
 
 
@@ -436,7 +449,7 @@ def _possible_loss(
 
 
 def _loss_since_stop(view: ClusterView, state: StoppedNode, me: str) -> str:
-    """Describe what a recovery here may lose because this node gave up its vote, or return "" if it did not."""
+    """Describe what a recovery may lose if this node gave up its vote for a planned stop. Otherwise return ""."""
     if me not in [each.node_id for each in view.away(state.voters)]:
         return ""
     (partner,) = (view.members[each].name for each in state.voters)

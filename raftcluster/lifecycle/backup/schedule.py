@@ -31,7 +31,10 @@ from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
-"""Interval for checking the schedule, since the wall clock may be changed. Also the retry delay after a failure."""
+"""Maximum seconds between checks of the schedule, which limits the effect of a change to the wall clock.
+
+Also the retry delay after a failure.
+"""
 BACKUP_HANG_SECONDS: Final = 120.0
 """Time without progress after which a backup counts as hung. Allows for a wait for a checkpoint or a slow sync."""
 
@@ -155,8 +158,8 @@ class ScheduledBackups:
     def status(self) -> dict[str, Value]:
         """Return the schedule and its state, or an empty dict if there is no schedule.
 
-        `files` lists the backups, oldest first. `next` is the time of the next backup, and `failure` describes the last
-        failure.
+        `files` lists the backups, oldest first, and `next` is the time of the next backup. `failure` says why backups
+        are currently failing or incomplete, and is "" if they are not.
         """
         if (wanted := self._stored()) is None:
             return {}

@@ -52,7 +52,7 @@ from raftcluster.transport.stream import Stream
 FORMING_RETRY_SECONDS: Final = 5.0
 """Delay before an empty host retries a peer that refused it, because a member logs every refusal."""
 OBSERVERS_ANSWER_SECONDS: Final = 3.0
-"""How long a voter that finds no member among the voters waits for observers to answer as members."""
+"""How long a listed voter waits for the observers' answers, which it requests if no other voter is a member."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
 """Upper limit for the backoff after a failed join, which doubles with each failure."""
 FORMING_LOG_SECONDS: Final = 60.0
@@ -69,7 +69,7 @@ _TRACES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
 
 
 def is_empty(path: Path) -> bool:
-    """Return True if the directory contains no node, but at most leftovers of an interrupted `init` or `join`."""
+    """Return True if the directory has no node. Leftovers of an interrupted `init` or `join` are ignored."""
     return not any(os.path.lexists(path / name) for name in _TRACES)
 
 
@@ -176,7 +176,11 @@ class EmptyHost:
         sockets.listen(listen).close()  # Fail early rather than change the firewall for another process's port.
 
     def _wait_for_step(self) -> Callable[[], None] | None:
-        """Poll the other hosts until there is an action that needs the port, and return it. Return None if stopped."""
+        """Poll the other hosts until this host can act, for example by founding or joining, and return that action.
+
+        The caller runs it after it has stopped answering on the node's port. Returns None if this host is stopped
+        first.
+        """
         first = next(iter(self._roster.hosts))
         while not self._is_stopped():
             if not is_empty(self._path):  # Its volume was mounted, or a backup was restored.
@@ -235,7 +239,11 @@ class EmptyHost:
         return self._tombstone() or self._mark.reason_not_to_found(self._roster.name)
 
     def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
-        """Yield the other voters' answers. If none is a member and this host votes, add observers that are members."""
+        """Ask the other listed voters for their state, and yield each name with its answer.
+
+        If none of them is a member and this host is a voter too, also ask the observers, and yield those that are
+        members.
+        """
         voters = self._roster.voters
         has_member = False
         for name, answer in self._ask_all({*voters} - {self._name}, math.inf):
@@ -249,7 +257,10 @@ class EmptyHost:
                 yield name, answer
 
     def _ask_all(self, names: Collection[str], seconds: float) -> Iterator[tuple[str, FormingAnswer]]:
-        """Ask the given hosts concurrently, and yield their answers as they arrive, for up to `seconds`."""
+        """Ask the given hosts concurrently, and yield their answers as they arrive.
+
+        A `WAIT` answer is yielded for each host that has not answered within `seconds`.
+        """
         questions = fan_out.start_questions("raftcluster-forming", lambda name: self._ask(name, self._question), names)
         missing = set(names)
         for name, answer in fan_out.answers_within(questions, seconds, self._is_stopped):
@@ -281,7 +292,10 @@ class EmptyHost:
         return self._question._replace(wants_token=True, token_id=token_id, node_id=node_id)
 
     def _wait(self, reasons: dict[str, str], public: str = _FOR_HOSTS, members: Collection[str] = ()) -> None:
-        """Report the reasons for waiting, then sleep. `members` come first, since only they can admit this host."""
+        """Report the reasons for waiting, which are given by host name, and then sleep.
+
+        The reasons from `members` are listed first, since only those hosts can admit this one.
+        """
         names = sorted(reasons, key=lambda name: (name not in members, name))
         text = "; ".join(f"for {name}: {reasons[name]}" for name in names)
         text += "".join(f"; at its start this host found: {each}" for each in self._firewall_remedies)
@@ -403,7 +417,8 @@ class EmptyHost:
     def _update_table(self) -> None:
         """Update the firewall table to admit only the listed hosts.
 
-        The table replaces those of former nodes. After a crash, the next node removes it.
+        The table replaces any that former nodes left for this port. If a crash leaves it behind, the next node removes
+        it.
         """
         if self._nft is None:
             return

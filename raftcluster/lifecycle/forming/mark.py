@@ -48,7 +48,10 @@ class Mark:
         return cls(path, folder if isinstance(folder, str) else None)
 
     def write(self) -> None:
-        """Write the mark for a node that is not running yet. Sets `failure` on error, and the node may still run."""
+        """Write the mark for a node that is about to start.
+
+        If the mark cannot be written, this sets `failure` instead of raising, so that the node can still run.
+        """
         self.failure = ""
         try:
             with DataDirectory.open(self._directory) as directory:
@@ -62,7 +65,10 @@ class Mark:
             self._store(content)
 
     def note_roster(self) -> None:
-        """Write a mark without a cluster name. It blocks nothing, but tells `status` to advise starting the node."""
+        """Write a mark without a cluster name, unless there is a mark already.
+
+        Such a mark blocks nothing. It shows `status` that this host has a roster, so that it advises starting the node.
+        """
         if self._read() is None:
             with suppress(RaftclusterError):  # `write` reports the error once there is a member to protect.
                 self._replace({"cluster": "", "directory": str(self._directory)})
@@ -124,7 +130,7 @@ class Mark:
         return volume if mounted and volume not in mounted else ""
 
     def reason_not_to_join(self) -> str:
-        """Return why this host must not replace its former member, or "" if it may."""
+        """Return the reason not to join if the volume that held this host's data is not mounted, or else ""."""
         volume = self.unmounted_volume()
         if not volume:
             return ""

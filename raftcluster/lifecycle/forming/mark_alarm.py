@@ -1,4 +1,4 @@
-"""The alarm of a member that has no mark, and so is not protected against founding a second cluster."""
+"""The alarm for a member whose mark could not be written. Without a mark, the host could found a second cluster."""
 
 from __future__ import annotations
 

@@ -191,7 +191,10 @@ class Roster:
 
 
 def _hosts(given: str | Sequence[str], setting: str, earlier: dict[str, Address]) -> dict[str, Address]:
-    """Parse the hosts `given` for the setting `peers` or `observers`, and return them after the `earlier` ones."""
+    """Parse the hosts `given` for the setting `peers` or `observers`.
+
+    Returns the address of each host by name: first the `earlier` hosts, then the parsed ones.
+    """
     # Docker's env files keep quotes, and a template may render a list in Python or JSON syntax.
     text = re.sub(r"""^\s*\[\s*(["'].*["'])\s*]\s*$""", r"\1", ",".join(to_names(given)), flags=re.DOTALL)
     hosts = dict(earlier)

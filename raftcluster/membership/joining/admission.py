@@ -260,7 +260,10 @@ class Admission:
         log.info("%s (%s) has joined from %s, generation %d", asked["name"], asked["node"], stream.address, number)
 
     def _try_addresses(self, asked: dict[str, Any], stream: Stream) -> Address | None:
-        """Put a working address into the joiner's request, and return a new address for this node if it needs one."""
+        """Run the address trial, and update the request `asked` with the address to record for the joiner.
+
+        Returns a new address for this node if it needs one, or else None.
+        """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
         # Older joiners do not support the trial. Also, dial nothing for a token that `begin` will refuse.
@@ -282,7 +285,8 @@ class Admission:
     def _replace(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
         """Remove the rejoining member and store its token, unless that has already been done.
 
-        Everything that could keep the new member out is checked before the removal.
+        The joiner's proofs, name, clock and compatibility are checked first, so that a member is not removed only to be
+        refused for one of these.
         """
         node_id, token_key, proofs = expect(asked["former"], (str, bytes, list))
         if self._invitation(asked["token"]) is not None:
@@ -343,7 +347,7 @@ class Admission:
         raise rejected("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
-        """Start the joiner's generation here, if the one that `begin` would start would be aborted for absent members.
+        """Start the joiner's generation ahead of `begin`, if members that are down would otherwise cause it to abort.
 
         Learners that are down are left out, and are readmitted when they start. If the joiner is a rejoining member,
         all members that are down are left out, because they may have to rejoin as well.
@@ -388,7 +392,11 @@ class Admission:
         return self._host.query("cluster", lambda tables, now: ClusterTables(tables).invitation(token_id))
 
     def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
-        """Raise `Rejected` unless the host may join. Checks the proof first, so a host without one learns no more."""
+        """Raise `Rejected` if the joiner's token, proof or name is wrong, or if `_check_compatible` refuses it.
+
+        The proof is checked right after the token's id, so that a host without the token's secret learns nothing
+        further.
+        """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
         if view.facts is None or token is None:

@@ -99,7 +99,7 @@ class Joined:
 
 
 class Offer(NamedTuple):
-    """What a joiner's application runs. The members admit the joiner only if this is compatible with what they run."""
+    """The state machines and features of a joiner's application. They must be compatible with those of the members."""
 
     schema: Mapping[str, int]
     """The schema version of each state machine, by name."""
@@ -159,8 +159,8 @@ def join(
 ) -> Joined:
     """Join the cluster at `address`, initializing `path` as the new member's data directory.
 
-    Blocks until the join is complete. Once the node is started, it becomes a learner and then a voter. It is safe to
-    retry with the same directory.
+    Blocks until the join is complete. Once the node is started, it becomes a learner and then a voter, unless it was
+    invited as an observer. It is safe to retry with the same directory.
 
     Args:
         name: The node's name, which must match the invitation.
@@ -175,7 +175,7 @@ def join(
             (`chain-*`) for the other codes.
         Unavailable: The join failed temporarily, and a retry may succeed.
         LinkRefused: The member refused the connection.
-        StorageRefusal: The directory is in use.
+        StorageRefusal: The directory is in use, or is not empty.
     """
     if len(reason.encode("utf-8", "surrogatepass")) > limits.NAME_BYTES:
         raise rejected("malformed", f"the reason is longer than {limits.NAME_BYTES} bytes", subject="reason")
@@ -245,7 +245,8 @@ def _dial(
 ) -> tuple[bytes, Stream]:
     """Connect to the host at `address`, verifying it against its root. Return that root and the connection.
 
-    `presented` is the root that the host just showed. It must be the token's root or a proven successor.
+    `origin` is the local address to connect from. `presented` is the root from the host's greeting, which must be the
+    token's root or a proven successor.
     """
     root = _proven_root(address, origin, presented, token, hello, progress)
     try:
@@ -337,7 +338,8 @@ def store_member(
 ) -> Joined:
     """Verify the bundle and store it, turning `directory` into a member's data directory.
 
-    node.json is written last, so a directory that has it is complete. See `Bundle.store` for `known_part`.
+    node.json is written after the certificates, so a directory that has it is complete. See `Bundle.store` for
+    `known_part`.
     """
     facts = bundle.facts
     if root := bundle.roots.get(bundle.generation):
@@ -454,7 +456,7 @@ def write_bundle(folder: str | os.PathLike[str], bundle: Value) -> None:
 
     Raises:
         StorageRefusal: The folder cannot be written.
-        FrameError: `bundle` is malformed.
+        FrameError, Rejected: `bundle` is malformed.
     """
     parsed = Bundle.read(bundle)
     where = Path(folder)
@@ -508,7 +510,10 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
 
 
 def _whole(links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Accept the whole chain, since the operator compares its root. The first root must have signed its manifest."""
+    """Return the whole chain as trusted, because the operator compares the root's fingerprint by hand.
+
+    Raises `Rejected` if the first link has a root that did not sign its manifest.
+    """
     if links and links[0].root:
         manifest_chain.check_root(links[0])
     return list(links)

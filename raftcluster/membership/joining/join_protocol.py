@@ -113,7 +113,10 @@ class Bundle:
 
     @classmethod
     def read(cls, message: Value) -> Self:
-        """Parse a bundle from `message`. Raises `FrameError` if it is malformed or its roots do not match its chain."""
+        """Parse a bundle from `message`.
+
+        Raises `Rejected`, usually a `FrameError`, if the bundle is malformed or its roots do not match its chain.
+        """
         roots = field(message, "roots", dict)
         bundle = cls(
             facts=ClusterFacts.of(expect(field(message, "facts", list), _FACTS)),
@@ -166,7 +169,10 @@ class Bundle:
 
 
 def _member(values: Value) -> Member:
-    """Parse a member, validating it as strictly as the node's peer file, which is reread at every start."""
+    """Parse one of a bundle's members.
+
+    Its address and pins are validated here, because they are stored in trust.json, which is read at every start.
+    """
     member = Member.of(expect(values, _MEMBER))
     check_address(member.host, member.port)
     if not all(isinstance(pin, bytes) for pin in member.pins):
@@ -203,7 +209,10 @@ def key_proofs(keys: Iterable[bytes], message: bytes) -> list[list[bytes]]:
 
 
 def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type] = {}) -> dict[str, Any]:
-    """Validate and return a request that has all fields of `kinds`, plus only `optional` ones. Raises `Rejected`."""
+    """Validate a request and return it.
+
+    Raises `Rejected` unless it has all the fields in `kinds`, no others except those in `optional`, and valid values.
+    """
     if not isinstance(message, dict) or not set(kinds) <= set(message) <= {*kinds, *optional}:
         raise rejected("malformed", "that is no request that is answered here")
     for name, value in message.items():

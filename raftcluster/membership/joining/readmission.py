@@ -57,7 +57,7 @@ class ReadmissionClient:
         origin: Callable[[], str] = lambda: "",
         is_stopping: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Set up the client. `origin` returns the host address on which this node listens."""
+        """Set up the client. `origin` returns the local address to connect from, on which this node also listens."""
         self._origin = origin
         self._keystore = keystore
         self._cluster_id = cluster_id
@@ -188,5 +188,5 @@ class ReadmissionClient:
 
 
 def _extended(before: list[ManifestLink], known: ManifestLink, links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Return the chain that the node already knew plus the new links, so that it still starts with the same root."""
+    """Return the chain `before` extended by the links that follow `known`, so that it keeps its first root."""
     return [*before[:-1], *manifest_chain.after(links, known)]
