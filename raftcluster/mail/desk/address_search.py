@@ -44,7 +44,10 @@ class AddressSearch(Selection):
         return triplet is not None and self._is_among(triplet.sender, triplet.recipient)
 
     def is_logged_match(self, sender: str, triplet: Triplet) -> bool:
-        """Return whether a logged mail matches. Its triplet may lack part of a rewritten `sender`, so both count."""
+        """Return whether a mail from the log matches the search.
+
+        The triplet may lack part of a rewritten sender address, so the logged `sender` is searched as well.
+        """
         return self._is_among(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
 
     def _is_among(self, *addresses: bytes) -> bool:

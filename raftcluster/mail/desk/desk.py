@@ -44,13 +44,16 @@ from raftcluster.status import NodeStatus, has_leader
 DESK_REQUESTS: Final = 8
 """Maximum number of concurrent help desk requests. Each runs on its own thread."""
 DESK_ROWS: Final = 100
-"""Number of rows after which a search pauses."""
+"""Number of result rows after which a request returns. The page's next request continues the search."""
 DESK_SEARCH_SECONDS: Final = 1.0
 """Search time per request. The page continues the search with its next request."""
 DESK_SEARCH_SHARE: Final = 0.2
-"""Maximum share of the time for all table searches combined. The rest is left for checks."""
+"""Maximum share of time that all table searches together may use, so that mail checks are not starved."""
 DESK_SMALL_RECORDS: Final = 50_000
-"""Largest greylist that is scanned within a second, so that the rows from the logs can wait for that scan."""
+"""Maximum number of greylist records that can be scanned within a second.
+
+Up to this size, the request that finishes reading the mail logs also scans the records before it returns.
+"""
 
 
 log = logging.getLogger("raftcluster.web")
@@ -169,7 +172,10 @@ class Desk:
     # --- Waiting mail
 
     def _waiting(self, author: str, address: str, after: str = "") -> Row:
-        """Search the mail that was deferred by greylisting. A row replaces any earlier one with the same `mail`."""
+        """Search the mail that was deferred by greylisting.
+
+        On the page, a returned row replaces any earlier row with the same value in its `mail` field.
+        """
         text = _typed_address(address)
         if _is_too_short(text):
             raise Declined("Waiting mail was not searched. Type an address, or at least three characters of one.")
@@ -218,7 +224,7 @@ class Desk:
     # --- Held mail
 
     def _held(self, author: str, address: str = "", subject: str = "", after: str = "") -> Row:
-        """Search the held mail, newest first. Without an address and a subject, all of it is found."""
+        """Search the held mail, newest first. With neither an address nor a subject, every message matches."""
         if len(subject) > _TERM_CHARACTERS:
             raise Declined("Type only a few words of the subject.")
         terms = to_terms("", "", _typed_address(address), subject.strip(), since=0, before=None, exact=False)

@@ -61,7 +61,7 @@ class DeferredMail(NamedTuple):
     passed: float = 0.0
     """When the mail passed, or 0."""
     waiting: FoundRecord | None = None
-    """The record under which the mail is still waiting."""
+    """The greylist record of the mail, if it is still waiting."""
     has_other_pass: bool = False
     """True if mail with this envelope has since passed from another client. That may have been its retry."""
     is_fully_logged: bool = True

@@ -20,7 +20,10 @@ DESK_LOG_SECONDS: Final = 0.4
 DESK_LOG_SHARE: Final = 0.5
 """Maximum share of a core for all log searches combined. Searching a full log costs about half a second."""
 DESK_LOG_BYTES: Final = 48_000
-"""Total size of lines at which an answer ends. That is about 150 entries, each of which may cost a record lookup."""
+"""Total size of matching log lines at which a member stops searching and answers.
+
+That is about 150 entries, each of which may cost a record lookup.
+"""
 
 
 class LogStep(NamedTuple):
@@ -31,7 +34,7 @@ class LogStep(NamedTuple):
     keys: list[bytes]
     """The keys of the entries' records. Release 0.5 sends and understands only these."""
     since: float
-    """The time back to which the log has been read. 0 at the end of a log that still has its very first entry."""
+    """The time back to which the log has been read, or 0 if it was read back to the first entry ever written."""
     next: LogPosition | None
     """The position before which the search continues. None when it is finished."""
 

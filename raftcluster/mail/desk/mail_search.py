@@ -41,7 +41,10 @@ _TABLE_START: Final = (256).to_bytes(KEY_BYTES)
 
 
 class SearchCursor(NamedTuple):
-    """The position at which a search continues. It starts with a key, so that an older release can scan on from it."""
+    """The position at which a search continues.
+
+    It starts with a record key, so that a node with an older release can resume the table scan from that key.
+    """
 
     key: bytes
     search_id: bytes
@@ -76,7 +79,7 @@ class MailSearch:
         self.without_log = set[str]()
         """The names of the members whose logs could not be read."""
         self.is_cut_short = False
-        """True if the logs have more than `DESK_ENTRIES` matching entries."""
+        """True if reading stopped before the end of the logs, because `DESK_ENTRIES` matching entries were found."""
         self.rows: defaultdict[bytes, list[Row]] = defaultdict(list)
         """The rows returned so far, by envelope."""
         self._recent = recent
@@ -178,5 +181,8 @@ def _envelope(entry: MailLogEntry) -> bytes:
 
 
 def _mail_id(envelope: bytes, number: int) -> str:
-    """Return the id of one of an envelope's mails. The newest is number 0, and has the same id as in older releases."""
+    """Return the id of one of the mails that share an envelope.
+
+    The newest mail is number 0, and has the same id as in older releases.
+    """
     return key_of(envelope + bytes(number)).hex()

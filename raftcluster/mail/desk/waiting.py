@@ -24,7 +24,7 @@ DESK_ALLOW_SECONDS: Final = 86_400
 """How long a sender that was let through stays allowed. A day is enough, since mail servers retry within hours."""
 
 _READ_KEYS: Final = 8
-"""Number of records per read. Small, because checks wait meanwhile and the records may have to come from disk."""
+"""Number of records per read. Small, because a read blocks mail checks and may have to go to disk."""
 
 _LET_THROUGH: Final = "Sender is let through"
 _ARRIVES: Final = "The mail arrives when the sender’s server tries again, usually within an hour."
@@ -61,7 +61,10 @@ class WaitingMail:
         return found
 
     def rows(self, histories: Mapping[bytes, History], logged_since: float) -> Iterator[tuple[bytes, list[Row]]]:
-        """Yield each envelope with the rows of its mails, newest first. Passed mail is shown for one retry `window`."""
+        """Yield each envelope with the rows of its mails, newest first.
+
+        A mail that passed is included only if it did so within the greylist's retry `window`.
+        """
         if not histories:
             return
         settings = self._greylist.settings()
@@ -83,7 +86,11 @@ class WaitingMail:
         history.records |= self.find(sorted(keys - history.records.keys()))
 
     def _row(self, mail: DeferredMail, settings: Settings, now: float) -> Row | None:
-        """Return the row for a mail. `passed` is a time or 0, and a row with an empty `state` gets the button."""
+        """Return the row that the page shows for a mail, or None if the mail has no triplet.
+
+        The row's `passed` is a time or 0. If its `state` is empty, the page shows the button that lets the mail
+        through.
+        """
         triplet = mail.waiting.triplet if mail.waiting else logged_triplet(mail.deferral, settings)
         if triplet is None:
             return None
@@ -186,7 +193,10 @@ def _outcome_and_advice(mail: DeferredMail, now: float, *, has_button: bool) -> 
 
 
 def _sender_pattern(sender: bytes) -> str:
-    """Return a pattern for exactly this sender. Declines the null sender, `user@` and `/.*/`, which match many."""
+    """Return a list pattern that matches exactly this sender.
+
+    Raises `Declined` for the null sender, and for addresses such as `user@` or `/.*/` that would match many senders.
+    """
     pattern = sender.decode("utf-8", "surrogateescape")
     with suppress(Rejected):
         if sender and wide_pattern(SENDER, pattern) is None and normal_pattern(SENDER, pattern) == pattern:

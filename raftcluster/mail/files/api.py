@@ -32,7 +32,10 @@ from raftcluster.mail.postconf import Configuration, find, read_configuration
 from raftcluster.status import ClusterOverview, OptionalStatus, OverviewRow
 
 FILES_BYTES: Final = 16 * MIB
-"""Maximum total size of all compressed files. On a change, each node reads them all between two log entries."""
+"""Maximum total size of all compressed files.
+
+After a change, each node reads all of them before it applies the next log entry.
+"""
 FILES_COMPARE_SECONDS: Final = 60.0
 """Interval at which a host compares its files with the cluster's, and reverts any local edit."""
 FILES_POLL_SECONDS: Final = 0.1

@@ -29,9 +29,10 @@ _OF_DOMAINS: Final = ("_domains", "mydestination")
 def unusable_lines(
     configuration: Configuration, parameter: str, kind: str, text: str, *, with_doubtful: bool = True
 ) -> Iterator[str]:
-    """Yield the line number and the fault of each unusable line. `kind` is the table type, or "" for a plain list.
+    """Yield a message with the line number and the fault for each line that `parameter` cannot use.
 
-    A fault is *doubtful* if it follows a restriction that may decide all mail, in which case Postfix never reads it.
+    `kind` is the table type, or "" for a plain list. A fault is *doubtful* if it follows a restriction that may accept
+    or reject all mail, so that Postfix may never reach it. Such faults are omitted unless `with_doubtful` is true.
     """
     if not kind and parameter.endswith((*_OF_NETWORKS, *_OF_DOMAINS)):
         yield from _in_list(configuration, text, has_networks=parameter.endswith(_OF_NETWORKS))

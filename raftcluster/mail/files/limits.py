@@ -13,4 +13,4 @@ FILES: Final = 256
 FILES_WAIT_SECONDS: Final = 10.0
 """Default time that a change waits for the hosts' results."""
 POSTMAP_SECONDS: Final = 60.0
-"""Timeout for `postmap`: ten times what the largest table takes."""
+"""Timeout for `postmap`: ten times as long as it needs for the largest table."""

@@ -24,7 +24,10 @@ CALLS: Final = CallTable()
 def _results(
     extension: Any, /, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
 ) -> Value:
-    """Serve `files.results`. It may answer only after `wait`, so `wait` cannot double as the call's deadline."""
+    """Serve `files.results`.
+
+    The timeout is called `wait` rather than `deadline`, because the answer may come only after it has expired.
+    """
     return extension.files.results(name, revision, node=node, deadline=wait)
 
 
@@ -39,7 +42,7 @@ class RemoteFiles(ApiPart):
     @CALLS.declared("files.put", right="change")
     @draws_one_id
     def put(self, /, name: str, content: str | bytes, *, author: str = "", **options: Any) -> FileChangeDict:
-        """Store a text, or the result of `pack`."""
+        """Store a file. `content` is its text, or the result of `pack`."""
 
     @CALLS.declared("files.get", right="change")
     def get(self, name: str, *, node: str | None = None, revision: int | None = None) -> ConfigVersionDict:

@@ -29,7 +29,7 @@ COMMAND_PARAMETERS: Final = (
 )
 """Parameters whose tables name commands to run or users to act as.
 
-An alias's command runs as the owner of the index, who has the node's keys.
+Postfix runs an alias's command as the owner of the index. For a shared file, that user has the node's keys.
 """
 INDEX_ENDINGS: Final = {"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb", "dbm": ".pag", "sdbm": ".pag"}
 """The suffix that Postfix appends to a table's name to find its index, by table type."""
@@ -93,7 +93,7 @@ class FileFinding(Finding):
 
 
 def check_tables(configuration: Configuration, folder: str | os.PathLike[str]) -> list[FileFinding]:
-    """Find the Postfix settings that defeat the shared files. Runs no program and changes nothing.
+    """Find the Postfix settings that defeat the shared files. May run `postconf`, but changes nothing.
 
     Args:
         configuration: The configuration of this host's Postfix.
@@ -231,7 +231,7 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
 def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, text: str, *, force: bool) -> None:
     """Raise `Rejected` if one of the settings that refer to this file cannot use a line of the text.
 
-    With `force`, a line is accepted if Postfix may never reach the faulty part.
+    With `force`, a faulty line is accepted if Postfix might stop evaluating it before it reaches the fault.
     """
     for use in uses:
         if use.name != name or use.is_piped:

@@ -213,7 +213,7 @@ def _describe(finding: FileFinding) -> str:
 
 
 def _stamp(path: Path) -> Stamp:
-    """Return the stamp of a file, which changes with every edit."""
+    """Return a file's inode, size and modification time, which reveal an edit, or None if the file is missing."""
     try:
         found = path.lstat()
     except FileNotFoundError:

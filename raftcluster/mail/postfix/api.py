@@ -35,7 +35,8 @@ def postfix_lines(use: PostfixUse, directory: str | os.PathLike[str] | None = No
         A feature that cannot be added safely gets no commands, but a comment that starts with `# For you to do`.
 
     Raises:
-        Refusal: Postfix is missing or too old, its configuration cannot be read, or no missing feature can be added.
+        Refusal: Postfix is missing or too old, its configuration cannot be read, an SMTP server's entry in master.cf is
+            malformed, or no missing feature can be added.
     """
     return edits_for(use, directory).lines
 

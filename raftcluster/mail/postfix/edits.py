@@ -86,7 +86,11 @@ class Edits:
         return self._changed.get(setting, self._configuration.as_written(setting))
 
     def set(self, setting: str, text: str) -> None:
-        """Set a setting to `text`. `postconf -P` accepts no spaces, so an override with any goes through main.cf."""
+        """Change a setting to `text`.
+
+        `postconf -P` accepts no whitespace, so an override that contains any is stored in a helper parameter in
+        main.cf, to which master.cf then refers.
+        """
         if self._has_text(setting, text):
             return
         if "/" not in setting:

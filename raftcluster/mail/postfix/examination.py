@@ -34,7 +34,7 @@ from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, to_endpoint
 _SAMPLE_MARKS: Final = ("X-Spam: Yes", "X-Spam-Flag: YES")
 """Sample headers on which a rule for marked mail is tested."""
 _MIN_PATTERN_SIMILARITY: Final = 0.85
-"""Similarity to the pattern of `postfix lines` above which a pattern is considered a copy of it."""
+"""Similarity to `filter_rules.MARK` above which a rule's pattern is assumed to be a copy of it."""
 _MIN_NAME_SIMILARITY: Final = 0.9
 """Similarity to a known parameter at which an unknown parameter is considered a typo."""
 _DEEP_TEST_PARAMETERS: Final = (
@@ -160,7 +160,7 @@ class _Examiner:
             )
 
     def _describe_holding(self, entrance: MasterService, quarantine: str) -> None:
-        """Record what is assumed to mark the entrance's mail, and which rules hold it."""
+        """Record which filter is assumed to mark spam at this entrance, and which rules hold the marked mail."""
         node = to_endpoint(quarantine)
         release = to_endpoint(self._use.release)
         route = filter_rules.route(self._configuration, entrance, node, release, self._use.marked_by)
@@ -225,7 +225,7 @@ class _Examiner:
     # These methods probe the running programs.
 
     def _greet_ports(self) -> bool:
-        """Probe the SMTP ports, and return True if this instance of Postfix is running."""
+        """Probe the SMTP ports. Return False if this instance of Postfix is not running, or no port can be probed."""
         configuration = self._configuration
         ports = [port for port in paths.smtp_ports(configuration) if self._can_greet(port)]
         if not ports:

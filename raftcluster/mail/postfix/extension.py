@@ -33,7 +33,7 @@ POLL_INTERVAL: Final = 2.0
 CHECK_INTERVAL: Final = 60.0
 """Interval in seconds at which the node rechecks even without a change, since a rule may be in a table."""
 FAILURES_BEFORE_ALARM: Final = 2
-"""Number of consecutive failed checks that raise an alarm. A single one may have hit a half-written file."""
+"""Number of consecutive failed checks that raise an alarm. A single failure may be due to a half-written file."""
 
 
 class PostfixExtension(Extension):
@@ -78,7 +78,7 @@ class PostfixExtension(Extension):
         return self._policy.server is not None or self._quarantine.held_mail is not None
 
     def _has_started(self) -> bool:
-        """Return True in a `Service` whose policy server is running or not wanted.
+        """Return True if the node runs in a `Service`, and its policy server has started or is disabled.
 
         The policy server starts after the extensions.
         """
@@ -86,7 +86,7 @@ class PostfixExtension(Extension):
         return settings is not None and (settings.address is None or self._policy.server is not None)
 
     def _use(self) -> PostfixUse | None:
-        """Return what the node offers now, or None if its Postfix is not watched."""
+        """Return the features that the node currently offers to Postfix, or None if Postfix should not be checked."""
         if self._node.is_arbiter or not (self._is_used() or self._has_started()):
             return None
         use = PostfixUse.from_status({**self._policy.status(), **self._quarantine.status()})
@@ -149,7 +149,7 @@ class Watcher(Background):
         return POLL_INTERVAL
 
     def _note_failure(self, cause: str) -> None:
-        """Count a check that could not run. That says nothing about mail, so the last result stands."""
+        """Count a check that could not run. The last result stays, since the failure says nothing about mail."""
         log.debug("Postfix was not checked: %s", cause)
         self._failures += 1
         if self._failures >= FAILURES_BEFORE_ALARM:

@@ -19,7 +19,10 @@ from raftcluster.mail.postfix.table_text import is_table, read_entries
 from raftcluster.mail.postfix.use import Endpoint, Marker, to_endpoint
 
 MARK: Final = "/^X-Spam(-Flag)?:[[:space:]]*Yes/"
-"""The mark's pattern. rspamd writes `X-Spam: Yes`; amavis and SpamAssassin `X-Spam-Flag: YES`. Postfix ignores case."""
+"""Pattern for the header that marks spam.
+
+rspamd writes `X-Spam: Yes`, while amavis and SpamAssassin write `X-Spam-Flag: YES`. Postfix ignores case.
+"""
 TRANSPORT: Final = "quarantine"
 CONTENT_CHECKS: Final = ("header_checks", "mime_header_checks", "nested_header_checks", "body_checks")
 """The parameters that the option `no_header_body_checks` disables."""

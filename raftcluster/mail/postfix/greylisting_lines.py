@@ -42,11 +42,17 @@ from raftcluster.mail.postfix.table_text import read_entries
 from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 
 VARIABLE: Final = "raftcluster_greylisting"
-"""Parameter that holds the addition if other SMTP servers share the list. They override it with an empty value."""
+"""The main.cf parameter that holds the added restrictions when other SMTP servers share the same list.
+
+Those servers override it with an empty value.
+"""
 
 REJECT_UNLISTED: Final = "reject_unlisted_recipient"
 _DEFAULT_ATTRIBUTES: Final = " timeout=5s, default_action=DUNNO }"
-"""The policy check's attributes, unless the node has others. With DUNNO, mail passes while the node is down."""
+"""Default attributes of the policy check, used unless the node's own restriction has some.
+
+With DUNNO, mail passes while the node is down.
+"""
 
 
 class _Place(NamedTuple):
@@ -290,11 +296,14 @@ def should_refuse_unlisted(
     before: Sequence[Restriction],
     after: Sequence[Restriction],
 ) -> bool:
-    """Return True if unknown recipients reach the policy check, although Postfix rejects them after the lists.
+    """Return True if `reject_unlisted_recipient` should be added before the policy check.
 
-    Mail to them is then deferred first, and its retry makes the sender known. `before` and `after` are the restrictions
-    around the policy check in its list. Rejecting earlier would change the outcome if a later restriction answers
-    DISCARD, with which Postfix accepts the mail and drops it, so the result is False in that case.
+    That is the case if mail to unknown recipients reaches the check, although Postfix rejects it after the lists
+    anyway. Such mail would be deferred first, and its retry would make the sender known. The result is False if a later
+    restriction may answer DISCARD, with which Postfix accepts the mail and drops it, because rejecting earlier would
+    then change the outcome.
+
+    `before` and `after` are the restrictions around the policy check in its list.
     """
     if any(restriction.name == REJECT_UNLISTED and not restriction.is_trial for restriction in before):
         return False
@@ -330,7 +339,11 @@ def _lists_using(configuration: Configuration, server: MasterService, setting: s
 
 
 def _manual_remedy(configuration: Configuration, entrance: MasterService, question: str) -> str:
-    """Return the advice for a declined site. It names a list whose end incoming mail reaches, if there is one."""
+    """Return instructions for adding the policy check by hand, for a site where it cannot be added automatically.
+
+    They name a restriction list whose end incoming mail reaches. If there is none, they advise reordering the recipient
+    restrictions.
+    """
     for list_name in reversed(lists_at_rcpt(configuration, entrance)):
         items = restrictions(configuration, entrance, list_name)
         if _earliest_ending(configuration, items) < len(items):

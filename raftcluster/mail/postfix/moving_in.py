@@ -95,7 +95,10 @@ def _replace(edits: Edits, configuration: Configuration, port: str, restriction:
 
 
 def _advice_on_unlisted(configuration: Configuration, port: str) -> list[str]:
-    """Return a note for each setting in which all servers should reject unknown recipients before the policy check."""
+    """Return notes that advise putting `reject_unlisted_recipient` before the policy check that queries `port`.
+
+    A setting gets a note only if the advice is right for every SMTP server that uses the setting.
+    """
     verdicts: dict[str, list[bool]] = {}
     for server in paths.servers(configuration):
         for list_name in lists_at_rcpt(configuration, server):
@@ -129,5 +132,5 @@ def _nothing_replaced(configuration: Configuration, predecessor: str, port: str,
 
 
 def _is_at(asked: str, port: str) -> bool:
-    """Return True if the address ends with `port`, which is a number or the file name of a socket."""
+    """Return True if the last component of the address `asked` is `port`: a number, or the file name of a socket."""
     return bool(port) and re.split("[:/]", asked)[-1] == port

@@ -65,7 +65,7 @@ def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
 
 
 def is_in_use(configuration: Configuration, policy: str) -> bool:
-    """Return True if any SMTP server has an outgoing check, which may depend on a barrier in main.cf."""
+    """Return True if any SMTP server has an outgoing check. Such a check may rely on a relay barrier in main.cf."""
     return any(
         policy_services.is_outgoing_check(configuration, question, policy)
         for server in paths.servers(configuration)
@@ -123,7 +123,7 @@ def _exposures(configuration: Configuration, server: MasterService, policy: str)
 
 
 def _is_certain(configuration: Configuration, server: MasterService, exposure: _Exposure) -> bool:
-    """Return True if the server is open to the internet, and nothing may stop outsiders before the check."""
+    """Return True if the server is open to the internet, and nothing before the check could stop outsiders."""
     if exposure.filters or configuration.is_on("smtpd_tls_req_ccert", server):
         return False
     is_public_submission = paths.is_for_submission(server) and not to_endpoint(server.name).is_loopback

@@ -148,7 +148,7 @@ def is_mapping(configuration: Configuration, service: MasterService) -> bool:
 
 
 def aliases_of_archive(configuration: Configuration, tables: Iterable[str]) -> list[str]:
-    """Return these virtual alias tables, restricted to the address in `always_bcc`."""
+    """Wrap each of these virtual alias tables so that it expands only the archive address in `always_bcc`."""
     archive = configuration.value("always_bcc")
     # A pipemap feeds the result of each table to the next. The inline table matches only the archive's address.
     return [f"pipemap:{{inline:{{{archive}={archive}}},{table}}}" for table in tables]

@@ -13,7 +13,10 @@ from raftcluster.mail.postfix.use import Endpoint, to_endpoint
 from raftcluster.transport import sockets
 
 GREETING_TIMEOUT: Final = 20.0
-"""Timeout in seconds for a port's answer. postscreen delays a new client by 6, and a dead name server by 10 more."""
+"""Timeout in seconds for an SMTP port's answer.
+
+postscreen delays a new client by 6 seconds, and an unreachable name server adds another 10.
+"""
 CONNECT_TIMEOUT: Final = 5.0
 """Timeout in seconds for connecting to a policy service."""
 HELO: Final = "check.raftcluster.invalid"

@@ -57,7 +57,7 @@ def check(
 
 
 def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
-    """Yield a finding for each rule that leads to the quarantine of a node that runs none."""
+    """Yield a finding for each rule that sends mail to the usual quarantine address, for a node with no quarantine."""
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
             yield no_quarantine_at(USUAL_NODE, rule)

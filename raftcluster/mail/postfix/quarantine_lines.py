@@ -306,7 +306,10 @@ def _apply_only_rule(
 
 
 def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: MailRoute, node: Endpoint) -> None:
-    """Remove the entrance's rule for a milter's mark from the services at which released mail will be reinjected."""
+    """Keep released mail from being held again when it comes back from the content filter.
+
+    The tables that hold mail are removed from `milter_header_checks` at the services where the filter reinjects mail.
+    """
     edits.explain("Quarantine: released mail passes the content filter, and must not be held again after it.")
     for service in route.returns:
         rules = filter_rules.acting_rules(configuration, service, node)
@@ -363,7 +366,7 @@ def _add_release_port(edits: Edits, configuration: Configuration, release: Endpo
 
 
 def _is_for_released_mail(configuration: Configuration, port: MasterService) -> bool:
-    """Return False for a port that may have another use, such as a filter's reinjection port."""
+    """Return True if this port seems to serve only released mail, and not, for example, a filter's reinjection."""
     address = to_endpoint(port.name)
     has_own_cleanup = configuration.value("cleanup_service_name", port) == "release-cleanup"
     return (

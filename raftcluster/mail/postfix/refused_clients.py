@@ -19,7 +19,10 @@ from raftcluster.mail.postfix.use import RUN_LINES
 
 _BARRIER: Final = "reject_unauth_destination"
 _FORMER_LIST: Final = [OWN_NETWORKS, _BARRIER]
-"""The restrictions that the README and quick start put before the policy check. Undoing the quick start left them."""
+"""The restrictions that the README and the quick start used to put before the policy check.
+
+They stayed in main.cf even if the quick start was undone.
+"""
 
 
 def check(configuration: Configuration, server: MasterService, policy: str) -> list[Finding]:
@@ -58,7 +61,7 @@ def _check_former_list(configuration: Configuration, server: MasterService, poli
 
 
 def _has_port_for_logins(configuration: Configuration) -> bool:
-    """Return True if there is a submission port at which main.cf does not refuse authenticated clients."""
+    """Return True if a submission port accepts logins, and overrides the recipient restrictions of main.cf."""
     for server in filter(paths.is_for_submission, paths.servers(configuration)):
         if _has_clients(configuration, server, LOGINS) and RECIPIENTS in server.overrides:
             return True

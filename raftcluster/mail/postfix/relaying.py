@@ -43,7 +43,10 @@ _PERMITS_THAT_NEVER_RELAY: Final = (
     "permit_dnswl_client",
     "permit_rhswl_client",
 )
-"""The first two permit only incoming mail. Postfix ignores the allowlists where they would let a client relay."""
+"""Permits that never let a client relay.
+
+The first two permit only incoming mail. Postfix ignores the two DNS allowlists where they would let a client relay.
+"""
 _ACCEPT_ACTION: Final = re.compile(r"(?:ok|relay|permit|permit_auth_destination)\b|[0-9]+$", re.IGNORECASE)
 """Matches the access table actions that accept incoming mail. According to access(5), a plain number means OK."""
 _NON_ACCEPT_ACTION: Final = re.compile(

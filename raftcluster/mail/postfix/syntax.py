@@ -39,7 +39,7 @@ class Mistake(NamedTuple):
     """False if Postfix may understand the setting after all. Versions newer than these rules may know more keywords."""
 
     def to_refusal(self) -> Refusal:
-        """Return the error that declines a site because of this mistake."""
+        """Return the `Refusal` that asks the administrator to correct this mistake first."""
         return Refusal(f"in {self.setting}, {self.fault}", subject=self.setting, remedy="correct that first")
 
 

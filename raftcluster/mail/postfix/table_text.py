@@ -8,7 +8,10 @@ from typing import Final, NamedTuple
 from raftcluster.mail.postconf import logical_lines, split_entry, split_list
 
 MAX_TABLE_BYTES: Final = 1024 * 1024
-"""Size above which a file counts as unreadable. Such files list addresses, and would be reread every minute."""
+"""Size above which a table's file is treated as unreadable.
+
+Files that large are address lists, and the periodic check would reread them every minute.
+"""
 FILE_TABLE_TYPES: Final = ("btree", "cdb", "cidr", "dbm", "hash", "lmdb", "pcre", "regexp", "sdbm", "texthash")
 """The table types whose name is the path of a text file with the entries."""
 
@@ -32,7 +35,7 @@ def is_table(item: str) -> bool:
 
 
 def read_entries(table: str) -> list[Entry] | None:
-    """Return the entries of a table. The result is None for a database or an unreadable file."""
+    """Return the entries of a table, or None for a database, or for a file that is unreadable or too large."""
     kind, _, name = table.removeprefix("proxy:").partition(":")
     if kind == "static":
         return [Entry("", without_braces(name))]  # `static:ACTION` gives the same result for every key.

@@ -109,7 +109,7 @@ class AloneReleases(Background):
         return sorted(notes, key=lambda note: note.time)
 
     def with_notes(self, ident: bytes, release: Release) -> Release:
-        """Return a release from the tables as it will be once this node's notes are reported."""
+        """Return `release` updated with this node's unreported notes for the same message and recipient."""
         for note in self.unreported():
             if (note.message, note.number) != (ident, release.number):
                 continue
@@ -120,7 +120,11 @@ class AloneReleases(Background):
 
     @contextmanager
     def ordinary(self, ident: bytes, number: int) -> Iterator[None]:
-        """Guard an ordinary release. Raises `Claimed` while a release without a quorum is running or unreported."""
+        """Guard a release that goes through the cluster.
+
+        Raises `Claimed` if this node has a release without a quorum to the same recipient that is running or
+        unreported.
+        """
         recipient = (ident, number)
         with self._lock:
             if recipient in self._alone or any(not note.is_reported for note in self._notes_of(recipient)):

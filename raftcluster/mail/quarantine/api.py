@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
-"""The default lifetime. A message with exactly this lifetime is held according to the `retention` setting."""
+"""The default lifetime in seconds. This exact value means that the `retention` setting applies to the message."""
 QUARANTINE_PAGE: Final = 100
 """Maximum number of messages on one page of the list."""
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB
@@ -110,7 +110,7 @@ class Quarantine:
         self.index: SearchIndex | None = None
         """The index that speeds up `search`. Set by a node that stores the messages itself."""
         self.delivery_for: Callable[[str], Deliver] | None = None
-        """Selects the delivery by the host that held a message. Set by a node that stores the messages itself."""
+        """Maps the host that held a message to a delivery function. Set by a node that stores messages itself."""
 
     def attach(
         self,
@@ -141,7 +141,7 @@ class Quarantine:
         self.delivery_for = None
 
     def new_id(self) -> str:
-        """Return an id that makes a `capture` safe to retry. It cannot be guessed, and later ids are greater."""
+        """Return an id that makes a `capture` safe to retry. Ids cannot be guessed, and sort by their creation time."""
         now = self._host.query(NAME, lambda tables, now: now)
         return make_id(now)
 
@@ -523,23 +523,26 @@ class Quarantine:
         or the claim expires. Of two concurrent releases, only one delivers. But if a node crashes between the server's
         answer and that commit, a later release delivers the message a second time.
 
+        An error does not always mean that nothing was delivered. `OutcomeUnknown` leaves that open, and
+        `UnknownMessage` or `Unavailable` can also be raised after a successful delivery, when the call reads the
+        recipient's new state. After the other errors listed below, this call has delivered nothing.
+
         Args:
             id: The id of the message.
             number: The recipient, counted from 1 in the order of RCPT.
             author: Who releases the message, for the audit trail.
             again: Deliver even if the recipient counts as having the message, for example after a bounce. The first
                 such delivery enables the feature `raftcluster.quarantine-upkeep`.
-            claim: How long other nodes are locked out if this one crashes, in seconds. No delivery is completed after
-                the claim expires.
+            claim: How long other nodes are locked out if this one crashes, in seconds. The delivery is aborted if the
+                claim expires before the whole message is sent.
             deadline: The timeout for acquiring the claim, in seconds.
 
         Returns:
             The new state of the recipient.
 
         Raises:
-            OutcomeUnknown: The claim or the delivery may have happened; the error message says which. After any other
-                error, this call has delivered nothing.
-            UnknownMessage: The quarantine holds no such message.
+            OutcomeUnknown: The claim or the delivery may have happened; the error message says which.
+            UnknownMessage: The quarantine holds no such message, or the message was removed during this call.
             NoSuchRecipient: The message has no recipient with this number.
             Tampered: The record or the message differs from what was captured.
             Claimed: Another caller is delivering the message to this recipient.
@@ -594,6 +597,9 @@ class Quarantine:
 
         Returns:
             False if the quarantine did not hold the message.
+
+        Raises:
+            Claimed: The message is being released.
         """
         return bool(propose(self._host, ["discard", to_ident(id), author, self._host.name], deadline=deadline))
 

@@ -1,4 +1,7 @@
-"""The keys and functions passed to `Quarantine.attach`, and the record and message checks that use them."""
+"""Stores the keys and functions passed to `Quarantine.attach`.
+
+They are used to verify a record's seal, and to read a message and check it against its digest.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ class Attachment:
     def __init__(self, host: Host) -> None:
         self._host = host
         self.keys: list[bytes] = []
-        """The first key seals new records, and the seals of all keys are accepted."""
+        """The sealing keys. New records are sealed with the first, and a seal made with any of them is accepted."""
         self.open_message: OpenMessage | None = None
         self.deliver: Deliver | None = None
 

@@ -109,7 +109,7 @@ _EVENTS: Final = {
 
 
 class QuarantineTrail(AuditTrail):
-    """Audit trail of actions on held messages: the start, success or failure of a release, exports and discards."""
+    """Audit trail of the quarantine: the steps of releases, exports, discards, evictions and settings changes."""
 
     name = "quarantine"
     machine = NAME

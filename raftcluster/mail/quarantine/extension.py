@@ -48,7 +48,7 @@ class HoldingSettings(NamedTuple):
     release: str | tuple[str, int]
     """The SMTP server that receives released mail."""
     size: int
-    """The limit of held messages on this host, in bytes."""
+    """Maximum total size of the held messages on this host, in bytes."""
 
 
 class QuarantineExtension(Extension, Perishable):

@@ -7,7 +7,10 @@ from typing import Final
 from raftcluster.internal.feature_gate import FeatureTable
 
 UPKEEP: Final = "raftcluster.quarantine-upkeep"
-"""Feature that is enabled on first use of one of its additions. Until then, the quarantine behaves as in 0.2."""
+"""Feature flag for the commands and rules listed in `FEATURES`, enabled when one of them is first used.
+
+Until then, the quarantine behaves as in version 0.2.
+"""
 
 FEATURES: Final = FeatureTable(
     {

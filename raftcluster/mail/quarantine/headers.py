@@ -17,7 +17,7 @@ from typing import Final
 from raftcluster.internal.limits import KIB
 
 QUARANTINE_HEADER_BYTES: Final = 64 * KIB
-"""Maximum number of header bytes that are read. The decoded result fits in a frame."""
+"""Maximum number of header bytes that are decoded, so that the result fits in a frame."""
 
 
 _FIELD: Final = re.compile(rb"^([!-9;-~]+)[ \t]*:(.*)", re.MULTILINE)
@@ -70,7 +70,7 @@ def read_headers(message: bytes, *names: str) -> list[tuple[str, str]]:
 
 
 def header_end(message: bytes) -> int:
-    """Return the position of the empty line that ends the header, or the length of a message that has none."""
+    """Return the header's length without its last line break, or the message's length if it has no empty line."""
     if message.startswith(b"\r\n"):
         return 0
     for empty_line in (b"\r\n\r\n", b"\n\n"):

@@ -50,7 +50,7 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
 QUARANTINE_CAPTURE_SECONDS: Final = 10.0
-"""Timeout of a capture. It outlasts an election, because Postfix would only retry after five minutes."""
+"""Timeout for a capture. Long enough to outlast an election, because Postfix would only retry after five minutes."""
 
 
 KEY: Final = b"raftcluster serve --quarantine: no secret"
@@ -170,7 +170,7 @@ class HeldMail:
         }
 
     def unready_reason(self) -> str | None:
-        """Return why this host is not ready, or None if it has the held messages.
+        """Return why this host is not ready, or None if it is known to have no held messages left to fetch.
 
         The reason is publicly visible. Never blocks.
         """

@@ -1,4 +1,7 @@
-"""Ids of held messages: a creation timestamp followed by random bytes."""
+"""Ids of held messages: a creation timestamp followed by random bytes.
+
+With `serve --quarantine`, `held_mail` replaces the random bytes with a fingerprint of the message.
+"""
 
 from __future__ import annotations
 

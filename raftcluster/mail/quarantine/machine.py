@@ -92,7 +92,7 @@ RELEASES: Final = "releases"
 EXPIRIES: Final = "expiries"
 SWEEP_ROWS: Final = 1_000  # Rows removed per tick. A message is always removed as a whole.
 BATCH_MESSAGES: Final = 250
-"""Maximum number of messages that one command or tick discards, evicts or gives a new expiry."""
+"""Maximum number of messages that one command or tick discards, evicts, or assigns a new expiry time to."""
 SINGLE_ACTS: Final = 20
 """Largest bulk discard that gets one audit entry per message. More would crowd other entries out of the trail."""
 RETENTION: Final = b"retention"
@@ -239,9 +239,9 @@ class Release(NamedTuple):
     deliveries: int = 0
     """The number of reported deliveries. DESIGN.md explains when it can exceed 1."""
     detail: str = ""
-    """The SMTP server's answer."""
+    """The SMTP server's answer, or the error message of a failed delivery."""
     delivered_by: int = 0
-    """The token of the claim under which it was first delivered; 0 before."""
+    """Token of the claim under which the message was first delivered to this recipient, or 0."""
 
 
 class HeldMessage(NamedTuple):
@@ -444,10 +444,10 @@ def read_releases(tables: ReadTables, message: HeldMessage) -> list[Release]:
 
 
 def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int) -> tuple[list[HeldMessage], bytes]:
-    """Return the messages after the id `after`, and the id after which the next page starts.
+    """Return the unexpired messages after the id `after`, and the id after which the next page starts.
 
-    The page has up to `limit` messages: as many as fit into `most` bytes, but at least one. The returned id is empty on
-    the last page.
+    The page has up to `limit` messages, with a total record size of at most `most` bytes. Only a page's first message
+    may exceed that size. The returned id is empty on the last page.
     """
     found: list[HeldMessage] = []
     size = 0
@@ -730,9 +730,10 @@ def _message(tables: ReadTables, ident: bytes, state: bytes) -> HeldMessage:
 
 
 def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origin: _Origin) -> None:
-    """Write a release, and the audit trail entry for the action that led to it.
+    """Write the state of a release, and record `act` in the audit trail.
 
-    The action may have a different origin than the release, which may be under a later claim by now.
+    The audit entry takes its author, node, time and detail from `origin`. They can differ from those in `release`,
+    because another node may have claimed the recipient in the meantime.
     """
     ident, number = message.content.id, release.number
     tables.put(RELEASES, ident + _RECIPIENT.pack(number), codec.pack(list(release[1:])))

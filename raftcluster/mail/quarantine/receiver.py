@@ -166,7 +166,10 @@ class _Connection(LMTP):
         """True while a message is being read or stored."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Evict a connection if there are too many, so idle clients cannot exhaust descriptors or lock Postfix out."""
+        """Register the connection, and close the oldest idle one if there are too many.
+
+        This keeps idle clients from exhausting the file descriptors or locking Postfix out.
+        """
         super().connection_made(transport)
         self._connections[self] = None
         if len(self._connections) > LMTP_CONNECTIONS:
@@ -194,7 +197,10 @@ class _Connection(LMTP):
         await self.push(self._answer(self._rcpt, "TO", arg, "5.1.3"))
 
     async def smtp_VRFY(self, arg: str | None) -> None:  # noqa: N802
-        """Answer without parsing the address. aiosmtpd's parser raises errors that would count as the node's own."""
+        """Answer VRFY without parsing the address.
+
+        aiosmtpd's address parser can raise errors, which would be counted as failures of the node.
+        """
         await self.push("252 2.0.0 the address is not verified")
 
     async def smtp_DATA(self, arg: str | None) -> None:  # noqa: N802

@@ -47,7 +47,10 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.alone import AloneReleases
 
 QUARANTINE_READ_SECONDS: Final = 60.0
-"""Time limit for reading a message before it is claimed for release. The command line gives up after 120 s."""
+"""Time limit for reading a message for a release. If reading took longer, the recipient is not claimed.
+
+The caller may be gone by then: the command line gives up after 120 s.
+"""
 QUORUM_SECONDS: Final = 3.0
 """How long `release_alone` waits for a quorum. Long enough to outlast an election."""
 RETRY_SECONDS: Final = 0.2
@@ -59,7 +62,7 @@ _DeliveryOf = Callable[[HeldMessage], Deliver]
 
 
 class Releaser:
-    """Performs the releases of one node, each on its caller's thread."""
+    """Releases held messages on behalf of one node. Each release runs on the calling thread."""
 
     def __init__(
         self,
@@ -140,9 +143,10 @@ class Releaser:
             ) from error
 
     def _finish(self, outcome: Sequence[Value], end: float) -> bool:
-        """Propose the outcome, retrying until the claim expires. Return False if another node also delivered.
+        """Propose the outcome of a delivery, retrying until the claim expires or the node closes.
 
-        Raises `OutcomeUnknown` if the message was delivered, but the outcome could not be committed.
+        Return False if a delivery under another claim was recorded first. Raises `OutcomeUnknown` if the message was
+        delivered, but the outcome could not be committed.
         """
         ident = os.urandom(ID_BYTES)
         while True:

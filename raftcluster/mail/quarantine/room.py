@@ -27,9 +27,12 @@ from raftcluster.mail.quarantine.store import SIZE_REMEDY, MessageStore
 QUARANTINE_ALARM_SHARE: Final = 0.9
 """Share of a limit at which an alarm is raised, so that the alarm comes before mail has to wait."""
 EVICTION_BEGINS: Final = 0.95
-"""High-water mark of the store, at which a host starts evicting. The rest is for copies of other hosts' mail."""
+"""High-water mark: the share of the store's limit at which a host starts evicting.
+
+The space above it is for copies of other hosts' mail.
+"""
 EVICTION_ENDS: Final = 0.94
-"""Low-water mark at which eviction stops. The gap lets one audit trail entry cover many messages."""
+"""Low-water mark at which eviction stops. The gap between both marks lets one audit entry cover many messages."""
 EVICTION_SECONDS: Final = 1.0
 """Interval at which a host checks how full its store is."""
 RETENTION_REST_SECONDS: Final = 0.02

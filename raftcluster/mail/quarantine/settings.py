@@ -22,12 +22,12 @@ DAY_SECONDS: Final = 86_400
 DEFAULT_RETENTION: Final = 30 * DAY_SECONDS
 """Default time for which a message is held, in seconds."""
 SHORTEST_RETENTION: Final = 3_600
-"""Minimum retention. It guards against `retention=14`, which would mean seconds and remove all held mail."""
+"""Minimum retention. It guards against `retention=14`, which means 14 seconds and would remove the held mail."""
 LONGEST_RETENTION: Final = 365 * DAY_SECONDS
 MOST_MESSAGES: Final = 1_000_000
 """Maximum value of the `messages` setting."""
 EVICT_REMEDY: Final = "`raftcluster quarantine settings when_full=evict` lets the oldest messages give way"
-"""A remedy that works for every limit."""
+"""Advice that applies to the cluster's limits as well as to a host's size limit."""
 
 
 class QuarantineSettings(NamedTuple):

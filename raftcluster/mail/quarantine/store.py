@@ -137,7 +137,10 @@ class MessageStore:
                 return False
 
     def remove(self, ident: str, *, written_before: float) -> None:
-        """Delete a message, unless a retry rewrote it since `written_before`: its record may then be on its way."""
+        """Delete a message's file, unless it was modified at or after the time `written_before`.
+
+        A newer file comes from a retried capture, whose record may still be committed.
+        """
         path = self._path(ident)
         self._read_all()
         with self._writing, refusals(path):

@@ -74,7 +74,10 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
 
 
 def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> float | None:
-    """Return the time in milliseconds before which `future` would remove all mail, or None if no mail is that old."""
+    """Return the capture time, in milliseconds, before which a change to the `future` settings would expire mail.
+
+    Returns None if the retention is not shortened, or if no held message is that old.
+    """
     if future["retention"] >= present["retention"]:
         return None
     cutoff: float = 1000 * (time.time() - future["retention"])
@@ -85,7 +88,10 @@ def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], futu
 
 
 def messages_to_evict(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> int:
-    """Return how many held messages exceed the limit in the `future` settings, and would therefore be evicted."""
+    """Return how many held messages a change to the `future` settings would evict for exceeding their message limit.
+
+    The result is 0 if the settings do not change, or if `when_full` will not be `evict`.
+    """
     if future["when_full"] != "evict" or future == present:
         return 0
     surplus: int = quarantine.usage()["messages"] - future["messages"]

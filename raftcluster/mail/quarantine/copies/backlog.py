@@ -30,7 +30,7 @@ class Count(NamedTuple):
 
 
 class Tally(NamedTuple):
-    """The due messages that this host lacks."""
+    """Counts of the messages that should be on this host by now but are missing, in each group of the backlog."""
 
     to_fetch: Count
     away: Count
@@ -40,7 +40,7 @@ class Tally(NamedTuple):
 
 
 class _Young(NamedTuple):
-    """A message that joins a group at the monotonic time `due`."""
+    """A recently held message that is not counted yet. It joins `group` at the monotonic time `due`."""
 
     due: float
     group: IdSet
@@ -96,7 +96,11 @@ class Backlog:
         self._is_complete = True
 
     def mark_arrived(self, ident: str) -> bool:
-        """Remove a fetched message. Return True if other away or lost messages should now be fetched again."""
+        """Remove a message that was fetched.
+
+        If it was *away* or *lost*, the other messages in that group may be available too, so they move back to *to
+        fetch*. Return True if the group had any others.
+        """
         with self._lock:
             self._ripen()
             self._young.pop(ident, None)

@@ -33,7 +33,10 @@ _PAGE_FILE_BYTES: Final = 256 * MIB
 _ROWS: Final = 200
 """Number of records per read on the tick thread."""
 READING_SECONDS: Final = 15.0
-"""How long the hosts read their files before a member is removed. For the rest, they only report which ones exist."""
+"""Time budget for verifying file contents in the check before a member's removal.
+
+Once it is spent, hosts only report whether each remaining file exists.
+"""
 
 _States = Mapping[str, Sequence[FileState] | None]
 """The state of each message's file, by host name. None for a host that did not answer."""
@@ -158,7 +161,10 @@ class Census:
         return contents, after
 
     def _is_stored_by_hosts(self, message: HeldMessage) -> bool:
-        """Distinguish mail stored by nodes from an application's mail, which may also use the id as its reference."""
+        """Return whether the nodes store this message, rather than an embedding application.
+
+        The reference alone does not prove it, because an application may also use the id as its reference.
+        """
         if message.content.reference != message.content.id.hex():
             return False
         if self._copies is not None:

@@ -46,7 +46,7 @@ from raftcluster.transport.stream import Stream
 QUARANTINE_RETRY_SECONDS: Final = 2.0
 """Delay before a node asks again for a new message that it has not received."""
 QUARANTINE_SURVEY_SECONDS: Final = 600.0
-"""Interval at which a node compares all records with all its files. It is longer if there are very many records."""
+"""Interval at which a node compares all records with all its files. It grows with the number of records."""
 
 
 log = logging.getLogger("raftcluster.quarantine")
@@ -65,9 +65,12 @@ _REST_SECONDS: Final = 0.002
 _GATHER_SECONDS: Final = 0.1
 """Pause between rounds, so that a burst of messages shares one stream."""
 _TURN_SECONDS: Final = 1.0
-"""Time budget per round for deleting, and again for fetching, so that neither delays new messages."""
+"""Time budget per round for each of three tasks: deleting, repairing and fetching files.
+
+It keeps them from delaying new messages.
+"""
 _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
-"""To bound the load, the survey interval grows by one base interval for each multiple of this record count."""
+"""To bound the load, the survey interval grows by one base interval for each multiple of this many records."""
 _SURVEYED_AT_ONCE: Final = 1_000
 """Number of records that a survey processes between pauses."""
 _CHECKSUMS: Final = "checksums"
@@ -137,7 +140,7 @@ class Copies(Background):
         # All members at the start of the last round.
         self._known_members: Mapping[str, int] = {}
         self.trouble = ""
-        """Why the store refused the last copy."""
+        """Why the store refused the last copy, or an empty string."""
         host.on_apply(NAME, self._on_apply)
 
     def watch(self, on_stored: OnIds, on_gone: OnIds) -> None:
@@ -167,9 +170,10 @@ class Copies(Background):
         super().close()
 
     def open(self, ident: str) -> BinaryIO:
-        """Open a message like an `OpenMessage`, but first replace its file if it is missing or damaged.
+        """Open a message like an `OpenMessage`, but first try to replace its file if it is missing or damaged.
 
-        Raises `MessageLost` if no member has the message, and `Unavailable` if no reachable member has it.
+        If no intact copy can be fetched, a damaged local file is returned as it is. Without a local file, this raises
+        `MessageLost` if no member has the message, and `Unavailable` if no reachable member has it.
         """
         own = None
         with suppress(OSError), self._store.open(ident) as file:
@@ -221,7 +225,7 @@ class Copies(Background):
         return state
 
     def presence(self, ident: str) -> FileState:
-        """Return whether this host has a file of a message, without reading it."""
+        """Return "unchecked" if this host has a file for the message, or else "absent". The file is not read."""
         return "unchecked" if ident in self._store else "absent"
 
     def damaged(self) -> Count:

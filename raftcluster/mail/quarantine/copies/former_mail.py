@@ -43,7 +43,7 @@ from raftcluster.storage.former_records import read_records
 
 FORMER_FOLDER: Final = "quarantine-former"
 LOOK_SECONDS: Final = 2.0
-"""Interval at which a node checks whether the folder has been emptied, and retries a failed comparison."""
+"""Interval at which a node checks whether `FORMER_FOLDER` was emptied, and retries a failed comparison."""
 COMPARE_SECONDS: Final = 1_200.0
 """Interval between comparisons of files and records, so that a file copied in by hand is found before it is deleted."""
 

@@ -36,7 +36,10 @@ _HAND_OVER_PAUSE_SECONDS: Final = 0.1
 _ASKED_AT_ONCE: Final = 1_000
 """Maximum number of messages per request. If there are more, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
-"""The pause between queries about messages without a copy grows by one search interval per multiple of this count."""
+"""Throttles the repeated queries about messages that still have no copy on another member.
+
+The pause between queries grows by one search interval for each multiple of this number of such messages.
+"""
 
 
 class OnlyCopies(Background):

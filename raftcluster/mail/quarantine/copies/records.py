@@ -49,7 +49,7 @@ class _Glance(NamedTuple):
 class RecordIds:
     """Tracks the record ids in this node's tables.
 
-    Only one thread may call `follow` and `compare_all`. The rest may be used from any thread.
+    Only one thread may call `follow` and `compare_all`. `ids` and `note_change` may be used from any thread.
     """
 
     def __init__(self, host: Host, on_change: OnChange, rest: Callable[[], None]) -> None:

@@ -22,7 +22,11 @@ _KINDS: Final = ("single", "lost", "unknown")
 
 @dataclass(frozen=True)
 class ReportWithMail(VerificationReport):
-    """Report for a cluster that holds mail. Damage takes precedence over a missing answer, and tables over mail."""
+    """Verification report for a cluster that holds mail.
+
+    If there are several errors, damage takes precedence over a missing answer. Otherwise, an error about the tables
+    takes precedence over one about the mail.
+    """
 
     held_mail: Mapping[str, Any] = field(default_factory=dict)
 

@@ -91,7 +91,7 @@ class SearchIndex(Background):
         self._faults = 0
         self.open_message = open_message
         self.is_complete = False
-        """Whether the index was complete when it last followed the cluster."""
+        """Whether the index had an entry for every record when it last caught up with the cluster."""
         self._host = host
         self._folder = folder
         self._file: IndexFile | None = None
@@ -206,7 +206,7 @@ class SearchIndex(Background):
             file.change((), self._entries({ident: state for ident, state in states.items() if ident not in known}))
 
     def _read_unread(self, file: IndexFile) -> bool:
-        """Retry the next batch of messages that this host did not have, and return whether any has arrived."""
+        """Retry a batch of messages whose header could not be read earlier, and return whether any is readable now."""
         with self._changing:
             ids = file.unread(self._unread_stop, _NEWEST_ROWS)
             self._unread_stop = ids[-1] if len(ids) == _NEWEST_ROWS else END
@@ -224,7 +224,11 @@ class SearchIndex(Background):
         return not lacks_room
 
     def _entries(self, states: Mapping[bytes, MessageState]) -> list[IndexEntry]:
-        """Build the entries for these messages. An expired one gets no text, but counts until it is removed."""
+        """Build the index entries for these messages.
+
+        An expired message gets an entry without text, so that the entry count matches the cluster's until the record is
+        removed.
+        """
         entries = []
         for ident, message in read_records(self._host, list(states)):
             state = states[ident]

@@ -49,7 +49,7 @@ class IndexEntry(NamedTuple):
     size: int
     """The size of the message's record, as the cluster counts it."""
     is_read: int
-    """1 if the header was read, 0 if this host did not have the message."""
+    """1 if the header was read, 0 if this host did not have the message or could not read it."""
     senders: bytes
     recipients: bytes
     subject: bytes

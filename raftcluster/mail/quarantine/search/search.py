@@ -80,7 +80,7 @@ class SearchPage(NamedTuple):
 
     messages: list[FoundMessage]
     next: str
-    """The cursor for the next page. The search has covered all messages only when it is empty."""
+    """The cursor for the next page. Empty once the search has covered all messages."""
     progress: float
     """The share of the search that is done, from 0 to 1, measured by the time span of the messages."""
     unread: int

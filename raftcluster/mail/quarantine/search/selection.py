@@ -26,7 +26,7 @@ class SelectedMessage(NamedTuple):
     waiting: int
     """The number of selected recipients that do not have the message yet."""
     others: int
-    """The number of other recipients that do not have the message yet. They would lose it in a discard, too."""
+    """The number of unselected recipients that do not have the message yet, and would also lose it in a discard."""
     malware: bool | None
     """Whether a filter flagged the message as malware, or None if unknown."""
 
@@ -44,7 +44,7 @@ class ReleaseOutcome(NamedTuple):
 
     id: str
     number: int
-    """The recipient's number, or 0 if the message is not held."""
+    """The recipient's number, or 0 if the message is not held or its record could not be read."""
     address: bytes
     outcome: str
     """One of `delivered`, `malware` (skipped for that reason), `failed` and `unknown`."""
