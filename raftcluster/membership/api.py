@@ -275,7 +275,7 @@ class Members:
     apreferred = twin(preferred)
 
     def log(self, limit: int = 100) -> list_[MembershipChange]:
-        """Return the newest `limit` changes to members and certificates from the audit trail, newest first."""
+        """Return the last `limit` changes to members and certificates from the audit trail, newest first."""
         limit = to_count(limit, "limit")
         return self._host.query(MACHINE, lambda rows, time: audit_trail.read_newest(rows, limit))
 
@@ -610,7 +610,7 @@ class Tokens:
     def list(self) -> list[Invitation]:
         """Return the stored invitations, whether open, used, revoked or expired.
 
-        An invitation is kept for at least a day after it expires, and is deleted when a later one is created.
+        An invitation is kept for a day after it expires. After that, it is deleted when the next one is created.
         """
         return self._host.query(MACHINE, lambda rows, time: ClusterTables(rows).invitations())
 
