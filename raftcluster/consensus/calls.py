@@ -19,7 +19,7 @@ from raftcluster.internal.host import Completion, Errors
 log = logging.getLogger("raftcluster.node")
 
 WHEEL_SECONDS: Final = 0.02
-"""Resolution of the runtime's timer wheel. Calls time out up to one step late, and never early."""
+"""Resolution of the runtime's timer wheel. A call's timeout is rounded up to the next step."""
 
 # A request occupies `_FIELDS` consecutive items of the flat list `Requests.fields`, in this order.
 _MACHINE: Final = 0
@@ -45,7 +45,7 @@ class Submission(NamedTuple):
     on_outcome: Callable[[int, list[Value], Errors], None]
     """Called with `start`, a value for each command, and the errors by command position."""
     start: int = 0
-    """Position of the first command within the larger submission that this one is a part of, if any."""
+    """Position of the first command in the original submission, if that was split by `parts`."""
 
     def parts(self, size: int) -> Iterator[Submission]:
         """Yield the same commands in order, in parts of at most `size` commands."""
@@ -63,7 +63,10 @@ class Submission(NamedTuple):
         return self._replace(commands=[command, *self.commands], ids=[None, *self.ids], on_outcome=on_outcome)
 
     def fail(self, error: RaftclusterError) -> None:
-        """Fail each command with a copy of `error`, since each may be raised in its own thread and get a traceback."""
+        """Fail every command with `error`.
+
+        Each gets its own copy, because the callers may raise it in different threads, which sets its traceback.
+        """
         count = len(self.commands)
         self.complete([None] * count, {at: copy(error) for at in range(count)})
 
@@ -144,7 +147,7 @@ def _complete_each(callbacks: Sequence[Completion], start: int, values: list[Val
 
 
 class Calls:
-    """The callers of a submission that is sent as one operation. Runs on the tick thread."""
+    """The callers that wait for the result of one operation. Runs on the tick thread."""
 
     def __init__(
         self, ident: bytes, submission: Submission, submit_index: int, applier: Applier, *, is_unresolved: bool = False
@@ -157,7 +160,7 @@ class Calls:
         self.ident = ident
         self.submit_index = submit_index
         self.submission: Submission | None = submission
-        """None once answered, so that the timer wheel, which still holds this object, does not keep callers alive."""
+        """The commands and their callback. Set to None once answered, so the timer wheel does not keep them alive."""
         self.is_unresolved = is_unresolved
         """Whether an earlier attempt with this id has an unknown outcome.
 
@@ -165,7 +168,7 @@ class Calls:
         """
 
     def answer(self, results: list[Result] | None, error: RaftclusterError | None) -> None:
-        """Pass each caller its result, or all of them the error. Only the first answer counts."""
+        """Pass each caller its result, or `error` if `results` is None. Later calls do nothing."""
         submission = self.submission
         self.submission = None
         if submission is None:
@@ -182,7 +185,7 @@ class Calls:
             self._complete(submission, self._own_results(submission, results))
 
     def _own_results(self, submission: Submission, results: list[Result]) -> list[Result]:
-        """Return `results`, with a rejection in place of each whose id was first used for another machine or method."""
+        """Return `results`, substituting a rejection wherever an id was first used for another machine or method."""
         first_uses = self._applier.first_uses
         if not any(submission.ids) or first_uses.is_just_executed(self.ident, submission.machine, submission.commands):
             return results

@@ -35,7 +35,7 @@ class TakesBatches(StateMachine, Protocol):
 
 
 class RunsWatched(StateMachine, Protocol):
-    """A machine that starts the applier's loop itself, so that it can time a whole operation."""
+    """A machine that wraps the applier's command loop (`RunCommands`), so that it can time a whole operation."""
 
     def run_watched(self, run: RunCommands, commands: list[Value], tables: Tables, time: int) -> list[Result]:
         """Apply the commands of one operation by calling `run`, and return its results."""
@@ -59,7 +59,7 @@ def takes_batches(machine: object) -> TypeGuard[TakesBatches]:
 
 
 def runs_watched(machine: object) -> TypeGuard[RunsWatched]:
-    """Return True if `machine` starts the applier's loop itself."""
+    """Return True if `machine` wraps the applier's command loop with a `run_watched` method."""
     return getattr(machine, "run_watched", None) is not None
 
 

@@ -37,7 +37,7 @@ CEILING_MS = float(limits.TIME_MS)
 STEER_MS = 100.0
 """Minimum interval between a leader's rate adjustments, however many entries it stamps."""
 CORRECTION_MS = 5_000.0
-"""Time in which the rate is meant to close the gap to the median, as far as `limits.CLOCK_SLEW` allows."""
+"""Time over which the leader aims to close the gap to the median wall clock, subject to `limits.CLOCK_SLEW`."""
 IDLE_STAMP_MS = 3_600_000
 """Interval at which an idle leader stamps an empty entry, so that the last stamp shows when the cluster last ran."""
 
@@ -47,7 +47,7 @@ class Known(NamedTuple):
 
     time: float
     term: int
-    """Term in which the time was heard. The estimate from the latest term is the best."""
+    """Term in which the node learned the time. An estimate from a later term takes precedence."""
 
 
 class _PeerClocks(NamedTuple):
@@ -87,7 +87,7 @@ class ClusterTime:
         self.can_jump: Callable[[], bool] = lambda: True
         """Returns whether time that was held back may jump forward now."""
         self.believed_ms: Callable[[], float] = lambda: BELIEVED_MS
-        """Returns how far a single clock may advance the time, according to the applied tables."""
+        """Returns how far, in milliseconds, one unconfirmed clock may advance the time, per the applied tables."""
         self.has_applied_all: Callable[[], bool] = lambda: True
         """Returns True if every entry in the log has been applied."""
         self.on_held_back: Callable[[float], None] = lambda lag: None
@@ -197,7 +197,7 @@ class ClusterTime:
         return {peer: clocks.wall + self._boot() - clocks.received_at for peer, clocks in self._fresh(term).items()}
 
     def _confirmed(self, median: float, time: float, term: int) -> float | None:
-        """Return the time to steer toward from `time`, which is at most `median`.
+        """Return the target time for steering, given the current cluster `time`. The target is at most `median`.
 
         Returns None if the median is so far ahead that a second clock must confirm it, and none does.
         """

@@ -28,7 +28,7 @@ class Dispatcher:
         self._replica = replica
         self.rollback_detector = rollback_detector
         self.handlers: dict[str, Callable[[str, Message], None]] = {}
-        """Handlers by message type. They receive such messages from admitted peers instead of the replica."""
+        """Handlers by message type. Such messages from admitted peers go to the handler, not to the replica."""
         self.on_step: list[Callable[[], None]] = []
         """Callbacks that run after each step of the replica."""
         self.on_link_down: Callable[[str], None] = lambda peer: None

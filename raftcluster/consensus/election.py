@@ -47,13 +47,14 @@ class Election:
         is_sticky: bool,
         has_tie_break: bool,
     ) -> None:
-        """`linked` is the guard's own set of linked peers, and `tell_term(peer)` sends a peer the current term.
+        """Set up the election rules for `engine`.
 
-        A leader counts as heard for `sticky_seconds` after each of its appends. `is_sticky` and `has_tie_break` specify
-        whether the guards `sticky` and `tie_break` are enabled.
+        `linked` is the guard's own set of linked peers, and `tell_term(peer)` sends a peer the current term. A leader
+        counts as heard for `sticky_seconds` after each of its appends. `is_sticky` and `has_tie_break` specify whether
+        the guards `sticky` and `tie_break` are enabled.
 
-        `sticky_seconds` does not grow with the distance. Otherwise a distant voter would delay the election of a nearby
-        one that saw its leader fail long ago.
+        `sticky_seconds` does not grow with network latency. Otherwise a distant voter would delay the election of a
+        nearby one that saw its leader fail long ago.
         """
         self._engine = engine
         self._send = ports.send
@@ -96,7 +97,7 @@ class Election:
             self._late_since = self.leader_heard_at
 
     def on_link_down(self, peer: str) -> None:
-        """Probe the other voters if `peer` is the leader and the distance has lengthened the election timeout."""
+        """Probe the other voters if `peer` is the leader and network latency has lengthened the election timeout."""
         engine = self._engine
         shortest_wait, _ = engine.timeouts.election
         if peer == engine.leader and shortest_wait > self._sticky_seconds and engine.me in engine.journal.voters():
@@ -116,7 +117,7 @@ class Election:
 
     @property
     def is_leader_slow(self) -> bool:
-        """Whether the leader's majority has been answering late for `limits.STALL_SECONDS`."""
+        """Whether the leader has reported late replies from its majority for at least `limits.STALL_SECONDS`."""
         return self._late_since is not None and self.leader_heard_at - self._late_since >= limits.STALL_SECONDS
 
     @property
@@ -150,7 +151,7 @@ class Election:
         self._engine.receive(peer, message)
 
     def start_pre_vote(self) -> bool:
-        """Request pre-votes from the linked voters. Returns True if this node alone is a majority, and needs none."""
+        """Request pre-votes from the linked voters. Returns True if this node is a majority by itself."""
         self._round += 1
         self._grants = set()
         # Right after this node has withdrawn, the other voter's vote request is already in flight.
@@ -177,7 +178,7 @@ class Election:
         return 2 * votes > voters
 
     def on_pre_vote(self, peer: str, message: Message) -> None:
-        """Grant the pre-vote if `peer` would get this node's vote."""
+        """Handle a pre-vote request or a `PROBE`. It is granted only if `peer` would get this node's vote."""
         engine = self._engine
         if message["term"] <= engine.term:
             self._tell_term(peer)

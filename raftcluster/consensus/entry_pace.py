@@ -29,11 +29,17 @@ GATHER_SHARE: Final = 0.5
 GATHER_SECONDS: Final = 0.002
 """Upper bound of a busy leader's wait."""
 SLOW_ENTRY_SECONDS: Final = 0.02
-"""Entry latency above which a leader does not wait: disks or distance limit throughput, and waiting would lower it."""
+"""Entry latency above which a leader stops waiting between entries.
+
+Disks or network latency then limit the throughput, and waiting would only lower it.
+"""
 PIPELINE_ENTRIES: Final = 16
 """Maximum depth of a pipeline. At this depth, waiting for a slot adds a few percent to a round trip."""
 PIPELINE_SECONDS: Final = 0.004
-"""Round-trip time per entry of a pipeline. A deeper pipeline would cost more in work than it saves in latency."""
+"""Round-trip time needed for each entry of pipeline depth.
+
+A deeper pipeline would cost more in work than it saves in latency.
+"""
 PIPELINE_SPREAD: Final = 1.25
 """Number of round trips over which a pipeline's entries are spread. Above 1, because the disks take time too."""
 _WEIGHT: Final = 1 / 8
@@ -57,10 +63,13 @@ class EntryPace:
         self._last_index = 0
         self._appended_at = 0.0
         self.due_at = -math.inf
-        """Earliest time for the next entry, unless it is full. Infinite until an awaited entry is applied."""
+        """Earliest time at which the next entry may be appended, unless it is full.
+
+        Infinite while a busy leader waits for its previous entry to be applied.
+        """
 
     def on_appended(self, index: int, operations: int, now: float, round_trip: float) -> None:
-        """Record that the leader appended an entry with this many operations.
+        """Record that the leader appended an entry at `index`. `operations` is the number of operations in it.
 
         `round_trip` is the round-trip time from the leader to its nearest majority.
         """

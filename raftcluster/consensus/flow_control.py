@@ -45,7 +45,7 @@ class FlowControl:
         return follower in self._offered or unacknowledged >= limits.CATCH_UP_ENTRIES
 
     def take_turn(self, follower: str) -> bool:
-        """Return True if a paused `follower` is due for an append. The caller must then send it."""
+        """Return True if a paused `follower` is due for its heartbeat append, which the caller must then send."""
         now = self._now()
         if now - self._served_at.get(follower, -math.inf) < self._heartbeat_seconds:
             return False

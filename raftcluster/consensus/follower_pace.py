@@ -28,18 +28,21 @@ from raftcluster.internal import limits
 PAUSE_SECONDS: Final = 0.005
 """Idle time after which a leader no longer counts as busy, and sends its next entries to all followers."""
 RACE_ENTRIES: Final = 8
-"""Number of entries in a race: enough for a spared follower to catch up and then win some."""
+"""Number of consecutive entries sent to all followers to find the fastest voters (a *race*).
+
+This is enough for a follower that was being skipped to catch up, and then be among the first to acknowledge some.
+"""
 CYCLE_ENTRIES: Final = 256
-"""Number of entries after which a busy leader starts a new race."""
+"""Number of entries after which a busy leader measures again which voters are fastest."""
 SPARED_ENTRIES: Final = 16
 """Maximum number of consecutive entries withheld from a follower.
 
 That many entries fit in a link's queue and in the retained log, even if they have the maximum size.
 """
 PATIENCE: Final = 2.0
-"""Multiple of the last race's median commit latency after which a commit is overdue."""
+"""A commit is overdue after this multiple of the median commit latency of the last race (see `RACE_ENTRIES`)."""
 SLOW_COMMIT_SECONDS: Final = limits.NOTICE_SECONDS / 4
-"""Commit latency above which no follower is spared entries, because few entries would share an append."""
+"""Commit latency above which no entries are withheld, because few of them would share an append."""
 
 
 class _Sent(NamedTuple):
@@ -50,7 +53,7 @@ class _Sent(NamedTuple):
 
 
 class FollowerPace:
-    """What a leader has withheld from its followers during one term. Runs on the tick thread."""
+    """Tracks the appends that a leader withholds from its followers during one term. Runs on the tick thread."""
 
     def __init__(self, match_index: Callable[[str], int | None]) -> None:
         """`match_index` returns the last index that a voter has acknowledged."""
@@ -87,7 +90,7 @@ class FollowerPace:
         return self._withheld[0].sent_at + PATIENCE * self._usual_seconds if self._withheld else math.inf
 
     def expedite(self, follower: str, index: int) -> None:
-        """Withhold nothing from `follower` until `index` is committed, because a caller is waiting there."""
+        """Withhold nothing from `follower` until `index` is committed, because one of its callers is waiting."""
         self._awaited[follower] = index
 
     def hurry(self) -> None:
@@ -118,7 +121,7 @@ class FollowerPace:
             self._wins.update(voter for voter in voters if (self._match_index(voter) or 0) >= entry_index)
 
     def spare_entry(self, index: int, now: float, voters: Set[str], linked: Set[str]) -> Set[str]:
-        """Return the voting followers (`voters`) that are spared the new entry at `index`.
+        """Return the voting followers (`voters`) from which the new entry at `index` is withheld for now.
 
         The caller must send the entry to all other followers now. `linked` are the peers with a link to the leader.
         """
@@ -160,9 +163,9 @@ class FollowerPace:
         return set(sorted(voters & linked, key=rank)[needed:]) - with_callers
 
     def spare_notice(self, applied: int, now: float, followers: Set[str]) -> Set[str]:
-        """Return the `followers` that are spared the notice of the commits after index `applied`.
+        """Return the `followers` that need not be told yet of the commits after index `applied`.
 
-        The caller must send the notice to all other followers now.
+        The caller must send the commit notice to all other followers now.
         """
         if now >= self._notice_at:
             # Token bucket: after a quiet period, a burst of notices goes to all followers without delay.

@@ -189,7 +189,7 @@ class Guard:
         return self.election.transfer_term == self._engine.term or not self.is_on("pre_vote")
 
     def is_leader_slow(self) -> bool:
-        """Return True if the leader's majority has been answering late for a long time."""
+        """Return True if the leader has reported late replies from its majority for `limits.STALL_SECONDS`."""
         return self.election.is_leader_slow
 
     def is_leader_gone(self) -> bool:
@@ -197,7 +197,7 @@ class Guard:
         return self.election.is_leader_gone()
 
     def start_pre_vote(self) -> bool:
-        """Request pre-votes from the linked voters. Returns True if this node needs none."""
+        """Request pre-votes from the linked voters. Returns True if this node is a majority by itself."""
         return self.election.start_pre_vote()
 
     # Outgoing messages, from the engine.
@@ -270,7 +270,10 @@ class Guard:
         return message
 
     def _send_or_hold(self, peer: str, message: Message) -> None:
-        """Hold a message that promises more than is durable, and send any other message now."""
+        """Send a message, or hold it back until everything that it promises is durable.
+
+        The message is dropped if `peer` is not linked, or if it is a redundant acknowledgment of an empty append.
+        """
         if peer not in self.linked:
             return
         journal = self._engine.journal
@@ -297,7 +300,7 @@ class Guard:
         return self._now() - self._acknowledged_at.get(peer, NEVER) < self._heartbeat_seconds
 
     def _send_now(self, peer: str, message: Message) -> None:
-        """Send a message after adding the clock readings, which must be taken at the time of sending."""
+        """Send a message now. Clock readings are added here, because they must be taken at the time of sending."""
         kind = message["type"]
         if kind == "append_entries":
             failpoints.reach("append_entries.send.before")
@@ -344,7 +347,7 @@ class Guard:
         self._blocked.clear()
 
     def on_durable(self) -> None:
-        """Count the acknowledgments, and send the messages, that were waiting for this node's disk."""
+        """Process what was waiting for this node's disk: count late acknowledgments, and send held messages."""
         self._count_late()
         failpoints.reach("log.durable")
         done = self._engine.journal.done
@@ -516,7 +519,7 @@ class Guard:
     def _pass_append(
         self, peer: str, message: Message, previous: Entry, entries: list[Entry], commit: int, reply: _AppendReply
     ) -> None:
-        """Give the engine an append with `entries` after `previous`, of which only the index and the term matter."""
+        """Give the engine an append of `entries` after the entry `previous`, whose command is ignored."""
         append = {
             "type": "append_entries",
             "term": message["term"],
@@ -532,7 +535,7 @@ class Guard:
             self._reply = None
 
     def _on_acknowledgement(self, peer: str, message: Message) -> None:
-        """On the leader, give the engine as much of a follower's acknowledgment as may count toward a commit."""
+        """On the leader, pass a follower's acknowledgment to the engine, clamped to the local durable index."""
         engine = self._engine
         if not engine.is_leader or (message.get("term") != engine.term and self.is_on("ack_term")):
             return

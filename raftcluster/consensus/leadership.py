@@ -31,7 +31,10 @@ log = logging.getLogger("raftcluster.engine")
 CLOCK_CHECK_SECONDS: Final = 1.0
 """Interval at which a leader compares its wall clock with those of its peers."""
 RETRY_SECONDS: Final = 30.0
-"""Interval between attempts to find a leader with a better clock or better links. Long, because there may be none."""
+"""Interval between attempts to find a leader with a better clock or better links.
+
+It is long because there may be no such voter.
+"""
 NEARER_FACTOR: Final = 2.0
 """Minimum ratio between two round trips for one to count as clearly shorter."""
 NEARER_SECONDS: Final = 0.010
@@ -39,7 +42,7 @@ NEARER_SECONDS: Final = 0.010
 
 
 def is_clearly_nearer(one: float, other: float) -> bool:
-    """Return True if the round trip `one` is so much shorter than `other` that it matters for the leadership."""
+    """Return True if the round-trip time `one` beats `other` by enough to matter in choosing a leader."""
     return other >= NEARER_FACTOR * one and other - one >= NEARER_SECONDS
 
 
@@ -54,7 +57,7 @@ class _Transfer(NamedTuple):
 
 
 class Leadership:
-    """The part that checks whether the right voter leads, and performs transfers. Runs on the tick thread."""
+    """Monitors the leader's health and performs leadership transfers. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, guard: Guard, clock: ClusterTime, ports: Ports, election_seconds: float) -> None:
         """`election_seconds` is the time that a transfer, or a round of pre-votes, is given to succeed on a LAN."""
@@ -117,7 +120,7 @@ class Leadership:
         return round_trips.stretched(self._election_seconds, 2 * round_trips.ANSWER, round_trip)
 
     def _successor(self, transfer: _Transfer, now: float) -> str | None:
-        """Return the voter that should lead next, or None for the one with the longest log.
+        """Return the voter that should lead next, or None to pick the one with the longest log.
 
         If the transfer has no target, the nearest voters get half of its timeout to catch up before others qualify.
         """

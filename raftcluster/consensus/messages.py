@@ -29,7 +29,10 @@ _Check = Callable[[Any], bool]
 _MAX = 2**62
 _ARRAY = (list, tuple)
 LEAST_BYTES = 24
-"""Minimum size of an operation, whose id alone has 16 bytes. A frame full of shorter ones would tie up the leader."""
+"""Minimum size of a packed operation, whose id alone takes 16 bytes.
+
+Without a minimum, a frame full of tiny items would tie up the leader.
+"""
 TERM_LEAP = 2**32
 """Maximum amount by which a message's term may exceed the receiver's. That many elections would take decades.
 
@@ -54,7 +57,7 @@ def _is_name(value: Any) -> bool:
 
 
 def _is_number_pair(value: Any) -> bool:
-    """Return True for two numbers, such as an entry's index and its term, or its index and its digest."""
+    """Return True for a pair of non-negative integers, such as [index, term] or [index, digest]."""
     if not isinstance(value, _ARRAY) or len(value) != 2:
         return False
     first, second = value
@@ -140,7 +143,7 @@ def _list_of(check: _Check, most: int = 2 * limits.TABLES) -> _Check:
 
 
 def _row_of(*checks: _Check) -> _Check:
-    """Return a check for a list with one item for each of the `checks`, in their order."""
+    """Return a check for a fixed-length list whose items pass the corresponding `checks`."""
     return lambda value: (
         isinstance(value, list)
         and len(value) == len(checks)

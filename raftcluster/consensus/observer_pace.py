@@ -18,7 +18,7 @@ from typing import Final
 OBSERVER_SECONDS: Final = 0.2
 """Interval between appends to an observer without callers. It needs no heartbeats, since it never campaigns."""
 QUIET_SECONDS: Final = 0.005
-"""How long after the last commit a round is deferred, so that the callers of that commit are answered first."""
+"""Delay between the last commit and a round of appends, so that the commit's callers are answered first."""
 OBSERVER_ENTRIES: Final = 16
 """Number of new entries that triggers a round early.
 
@@ -45,7 +45,7 @@ class ObserverPace:
         self._told: dict[str, int] = {}
 
     def expedite(self, observer: str, index: int) -> None:
-        """Make `observer` due at each commit up to `index`."""
+        """Make `observer` due for an append at each commit up to `index`, instead of at the next round."""
         self._awaited[observer] = max(index, self._awaited.get(observer, 0))
 
     def take_due(self, observers: Set[str], now: float, last_index: int, commit_index: int) -> Set[str]:

@@ -13,7 +13,7 @@ from raftcluster.internal.host import Outage
 
 
 class _Lag:
-    """A check of whether a follower applies entries too late for its callers.
+    """Detects a follower that applies entries too late for its callers.
 
     It records the leader's commit index as a *mark*, measures how long this node takes to reach it, and then sets the
     next mark.

@@ -24,7 +24,7 @@ class Pending:
         self.ids = ids
         """The commands' ids if each has its own, and otherwise empty."""
         self.answers: list[tuple[bytes, Answer]] = []
-        """Each callback with the id that it waits for, which is either the operation's or one command's."""
+        """(id, callback) for each waiter. The id is that of the operation, or of one of its commands."""
         self.sent_at: float | None = None
         """When the operation was last sent. None if it never was, in which case it cannot have been applied."""
 

@@ -50,5 +50,5 @@ def use_substitutes(operation: Operation, running_schema: int) -> None:
 
 
 def switch_id(machine: str, schema: int) -> bytes:
-    """Return the id of the ring's marker for the last entry that this schema of `machine` applied."""
+    """Return the id under which the result ring marks the last entry applied with this `schema` of `machine`."""
     return blake2b(f"{machine}.{schema}".encode(), digest_size=ID_BYTES, person=b"switch").digest()

@@ -31,15 +31,21 @@ from raftcluster.internal import limits
 log = logging.getLogger("raftcluster.engine")
 
 CHECK_SECONDS: Final = 1.0
-"""Interval at which a follower sends its prospect, and a leader compares the prospects."""
+"""Interval at which followers report their fitness to lead, and the leader compares those reports."""
 FRESH_SECONDS: Final = 3.0
-"""How long a prospect stays valid after it arrives."""
+"""How long a voter's report of its fitness to lead stays valid after it arrives."""
 STEADY_SECONDS: Final = 10.0
-"""Uptime after which a node is fit to lead, and also how long it must be the better location before a transfer."""
+"""Minimum uptime before a node is fit to lead.
+
+Also how long a voter must remain a better location than the leader before the leadership moves there.
+"""
 PASS_OVER_SECONDS: Final = (60.0, 600.0, 3600.0, 6 * 3600.0)
-"""Backoff: how long a voter is skipped after its first, second, third, and each further loss of the leadership."""
+"""Backoff periods during which a voter that lost the leadership is not chosen again.
+
+They apply to its first, second and third loss. The last one applies to every loss after that.
+"""
 FORGET_SECONDS: Final = 24 * 3600.0
-"""Time without a further loss after which a voter's losses of the leadership are forgotten."""
+"""How long a voter must go without losing the leadership before its backoff is reset."""
 
 
 class Wishes(NamedTuple):
@@ -79,11 +85,11 @@ class _Loss(NamedTuple):
 
     lost_at: float
     is_handed_over: bool
-    """Whether the voter asked its successor to take over."""
+    """Whether the voter handed the leadership over, by asking its successor to campaign."""
 
 
 class Placement:
-    """The part that reports this node's prospect or, on the leader, picks a better leader. Runs on the tick thread."""
+    """Reports this node's fitness to lead or, on the leader, picks a better leader. Runs on the tick thread."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, ports: PlacementPorts, *, is_arbiter: bool) -> None:
         """Attach to `dispatcher`, which passes on messages and steps. An arbiter is never fit to lead."""
@@ -136,7 +142,7 @@ class Placement:
     # Tracking of lost leaderships.
 
     def _change_holder(self, holder: str, now: float, *, is_handed_over: bool = False) -> None:
-        """Count a loss for the previous holder of the leadership, unless an operator moved it."""
+        """Record a new leader, and count a loss for the previous one unless a manual transfer is in force."""
         former = self._holder
         self._holder = holder
         self._better_since = {}
@@ -147,7 +153,7 @@ class Placement:
             self._stop_expected_until = now + STEADY_SECONDS
 
     def _forgive_planned_stops(self, now: float) -> None:
-        """Cancel the loss of each voter that has just handed over the leadership and then stopped."""
+        """Cancel the backoff for a loss if the voter handed over the leadership and then promptly disconnected."""
         replica = self._replica
         for voter in self._losses.keys() - replica.guard.linked - {replica.me}:
             losses = self._losses[voter]
@@ -255,7 +261,10 @@ class Placement:
         return distances[len(voters) // 2]
 
     def _distance(self, one: str, other: str) -> float:
-        """Return the smaller of the distances measured at the two ends of a link, since a busy peer answers late."""
+        """Return the minimum round-trip time between two voters, or infinity if it is unknown.
+
+        Of the measurements at the two ends of the link, the smaller one counts, since a busy peer answers late.
+        """
         if one == other:
             return 0.0
         measured = [

@@ -20,7 +20,10 @@ class Ports:
     post: Callable[[Callable[[], None]], None]
     """Run a function on the tick thread soon. Any thread may call this."""
     fetch: Callable[[str], None]
-    """Install a peer's snapshot in the store. `Replica.on_snapshot_done` must follow, even after a failure."""
+    """Start fetching a peer's snapshot into the store.
+
+    `Replica.on_snapshot_done` must be called when the fetch ends, even if it fails.
+    """
     now: Callable[[], float]
     """Return monotonic time in seconds, from the same clock that the engine uses."""
     boot: Callable[[], float]
@@ -52,7 +55,7 @@ class Timing:
     """
 
     heartbeat: float = limits.HEARTBEAT_SECONDS
-    """Maximum interval between a leader's messages to each follower."""
+    """Maximum interval between a leader's messages to each follower, except observers and far voters."""
     election_min: float = limits.ELECTION_MIN_SECONDS
     """Lower bound of the election timeout: how long a follower that hears no leader waits before it campaigns."""
     election_max: float = limits.ELECTION_MAX_SECONDS
@@ -62,7 +65,7 @@ class Timing:
     checkpoint: float = limits.CHECKPOINT_SECONDS
     """Interval at which a node writes a checkpoint if one is due, and otherwise only its commit index."""
     resend: float = limits.RESEND_SECONDS
-    """How long the leader may have had an operation without a result before the follower forwards it again."""
+    """How long a follower waits for a result, once the leader has its operation, before forwarding it again."""
     compare: float = limits.COMPARE_SECONDS
     """Interval between rounds of the table comparer."""
     quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
@@ -74,23 +77,23 @@ class Bounds:
     """Limits on what a replica holds. `raftcluster.internal.limits` explains the defaults."""
 
     entry_bytes: int = limits.ENTRY_BYTES
-    """Maximum total size of the operations in one entry, unless a single operation is larger."""
+    """Maximum total size of the operations in one entry. A larger operation gets an entry of its own."""
     entry_operations: int = limits.ENTRY_OPERATIONS
     """Maximum number of operations in one entry."""
     append_bytes: int = limits.APPEND_BYTES
-    """Target size of a message with entries or forwarded operations. The item that reaches it is the last."""
+    """Soft limit on the size of a message with entries or forwarded operations. The last item may exceed it."""
     in_flight: int = limits.ENTRIES_IN_FLIGHT
     """Number of unapplied entries at which a leader on a LAN stops appending operations."""
     pending: int = limits.PENDING_COMMANDS
-    """Number of this node's commands awaiting results at which new calls fail."""
+    """Limit on this node's commands that await results. Once it is reached, new calls fail."""
     pending_bytes: int = limits.PENDING_BYTES
-    """Total size of the operations awaiting results at which new calls fail."""
+    """Limit on the total size of the operations that await results. Once it is reached, new calls fail."""
     queue: int = limits.LEADER_QUEUE_OPERATIONS
     """Capacity of the leader's queue of operations. Further ones are dropped, and their senders retry them."""
     queue_bytes: int = limits.LEADER_QUEUE_BYTES
-    """Total size of the queued operations at which the leader drops further ones."""
+    """Capacity of the leader's queue in bytes. Once it is reached, further operations are dropped."""
     checkpoint_keys: int = limits.CHECKPOINT_KEYS
-    """Number of changed keys, or of applied entries, since the last checkpoint at which a new one is due."""
+    """Threshold for a new checkpoint: the number of keys changed, or entries applied, since the last one."""
     overlay_keys: int = limits.OVERLAY_KEYS
     """Number of changed keys in memory at which the replica stops applying entries."""
     ring: int = limits.RING_RESULTS
@@ -100,7 +103,7 @@ class Bounds:
     keep_bytes: int = limits.LOG_KEEP_BYTES
     """Log size above which fewer than `keep_entries` entries are retained."""
     compare_rows: int = limits.COMPARE_ROWS
-    """Maximum number of rows by which a round of the table comparer advances its pass through the tables."""
+    """Maximum number of rows that the table comparer scans per round."""
     hold_bytes: int = limits.LOG_HOLD_BYTES
     """Maximum memory that the log may use to retain entries for members that lack them."""
     absent_seconds: float = limits.LOG_ABSENT_SECONDS
@@ -112,7 +115,7 @@ class Observer:
     """Callbacks for a replica's events. They run on the tick thread, so they must only record or signal the event."""
 
     on_applied: Callable[[Entry, Collection[str]], None] = lambda entry, machines: None
-    """Called with each applied entry, and the names of the machines that had a command in it.
+    """Called with each applied entry, and the names of the machines that had a new command in it.
 
     After a snapshot is installed, it is called with the entry at the snapshot's index and the names of all machines.
     """

@@ -1,9 +1,10 @@
 """Receipts: statements by which a member tells its peers what its disk holds. They survive a rollback of that member.
 
 A member's *receipt* maps each of its peers to the highest committed index that was on the member's disk while that peer
-was linked. A receipt is durable before it is sent, and all members keep the newest receipt of every member. The index
-for a peer increases only while that peer is linked and has found nothing wrong. A rolled-back member therefore cannot
-catch up with that index, however long it works with other peers.
+was linked. A receipt is durable before it is sent, and each member keeps the newest receipts that it has seen. The
+index for a peer increases only while that peer is linked and has found nothing wrong. A rolled-back member therefore
+cannot catch up with that index, however long it works with other peers. Observers issue no receipts, and are not kept
+up to date on those of the other members.
 
 A receipt *covers* another one if none of its indexes is lower. Either of these proves a rollback:
 
@@ -36,7 +37,7 @@ class Evidence:
     """
 
     receipts: dict[str, Receipt] = field(default_factory=dict)
-    """The newest receipt of each member."""
+    """The newest known receipt of each member, by member id."""
     excluded: dict[str, str] = field(default_factory=dict)
     """The excluded members, each with the reason why its data must not be used."""
     forked: list[str] = field(default_factory=list)
@@ -49,8 +50,8 @@ class Evidence:
     def has_lost_entries_of(self, holder: str, member: str, receipt: Receipt) -> bool:
         """Return True if `member`, whose receipt is now `receipt`, was rolled back further than `holder`.
 
-        The two must not have been linked since the rollback. The receipt's index for `holder` then shows how far back
-        `member` went.
+        The two members must not have been linked since the rollback. The receipt's index for `holder` then shows how
+        far back `member` went.
         """
         is_rolled_back = not is_covered(self.receipts.get(member, {}), by=receipt)
         return is_rolled_back and receipt.get(holder, 0) < self.promised_indexes().get(holder, 0)

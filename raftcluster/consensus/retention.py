@@ -37,11 +37,14 @@ class _Member:
     snapshot_index: int | None = None
     """Index of the snapshot that this node started sending to the member. None once the member has caught up."""
     is_outrun: bool = False
-    """Whether the log has dropped entries that the member needs after a snapshot. Cleared once it can use the log."""
+    """Whether the log dropped entries that the member needs in order to continue from its snapshot.
+
+    Cleared once the member reports a position that the log still covers.
+    """
 
 
 class Retention:
-    """The record of which entries other members need, and log compaction based on it. Runs on the tick thread."""
+    """Tracks which entries other members need, and compacts the log accordingly. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, linked: Set[str], ports: Ports) -> None:
         """`linked` is the set in which the guard keeps the linked peers."""
@@ -54,7 +57,7 @@ class Retention:
         """Returns True if a peer's version supports a message type. Set by the dispatcher."""
 
     def set_members(self, members: Iterable[str]) -> None:
-        """Set the members for which entries are retained. One that has sent no position may need the whole log."""
+        """Set the members for which entries are retained. A new member is assumed to need the whole log."""
         now = self._ports.now()
         self._members = {
             member: self._members.get(member) or _Member(self._journal.first_index, now)
@@ -63,7 +66,7 @@ class Retention:
         }
 
     def tell_position(self, peers: Iterable[str]) -> None:
-        """Send this node's position to those of the linked `peers` that may lead."""
+        """Send the index of this node's last checkpoint to those of the linked `peers` that may become leader."""
         for peer in sorted(peers):
             if peer in self._members and self.can_send(peer, MESSAGE) and not self._engine.is_observer(peer):
                 self._ports.send(peer, {"type": MESSAGE, "index": self._journal.base_index})
@@ -90,7 +93,7 @@ class Retention:
             self._members[peer].snapshot_index = index
 
     def outrun_members(self) -> list[str]:
-        """Return the linked members whose snapshot was wasted, because more entries followed it than the log keeps."""
+        """Return the linked members whose snapshot was useless, because the log dropped the entries after it."""
         return [peer for peer, member in self._members.items() if member.is_outrun and peer in self._linked]
 
     def cut(self, bounds: Bounds) -> None:
@@ -138,6 +141,9 @@ class Retention:
         return lowest
 
     def _guess_position(self, peer: str) -> int:
-        """Estimate the position of a linked peer too old to report one. A follower assumes that the peer keeps up."""
+        """Estimate the position of a linked peer whose release does not report one.
+
+        The leader uses the peer's matchIndex. A follower assumes that the peer keeps up.
+        """
         stored = self._engine.match_index(peer) if self._engine.is_leader else self._journal.base_index
         return stored or 0

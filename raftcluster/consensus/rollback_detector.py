@@ -42,7 +42,7 @@ CHECKS: Final = {
     "saved_first": "A receipt is durable before it is sent.",
     "roll_call": "After a start, elections wait a moment for all voters to link.",
 }
-"""The rule of every check, by name. The simulation disables each one in turn to confirm that a run then fails."""
+"""A description of every check, by name. The simulation disables each in turn to confirm that a run then fails."""
 
 _PRE_VOTE_MESSAGES: Final = ("pre_vote", "pre_vote_grant")
 
@@ -70,7 +70,7 @@ class _Link:
     has_evidence: bool = False
     """Whether the peer's evidence has arrived."""
     is_checked: bool = False
-    """Whether the peer has checked itself against our evidence. Starts as True for peers too old to do so."""
+    """Whether the peer has checked itself against our evidence. Starts as True for older releases that cannot."""
     term: int = 0
     """The peer's term when it sent `digests`."""
     digests: list[list[int]] = field(default_factory=list)
@@ -144,7 +144,7 @@ class RollbackDetector:
         return peer not in self._replica.guard.linked or (kind in _PRE_VOTE_MESSAGES and self._is_awaiting_voters())
 
     def _is_awaiting_voters(self) -> bool:
-        """Return True shortly after startup, while a voter that may know of a rollback has not had time to connect."""
+        """Return True during the brief wait after startup for voters to connect, since one may know of a rollback."""
         return self._now() < self._roll_call_until and "roll_call" not in self._disabled
 
     def _admit(self) -> None:
@@ -231,7 +231,7 @@ class RollbackDetector:
         self._admit()
 
     def _compare(self, peer: str, link: _Link) -> None:
-        """Compare the peer's committed entries with those that must match here. The remaining digests stay in `link`.
+        """Compare the peer's digests with the entries that must already match here. The others stay in `link`.
 
         An entry must match once it is committed here. A leader of the peer's term, or of a later one, must have all of
         the peer's committed entries (Raft's Leader Completeness).
@@ -285,7 +285,7 @@ class RollbackDetector:
                 self._compare(peer, link)
 
     def stop_when_due(self) -> None:
-        """Stop this excluded node by raising, once it has had time to notify its peers and no save is in progress."""
+        """Call `ports.stop` once this excluded node has had time to notify its peers and is not saving evidence."""
         if self._now() >= self._stop_at and not self._is_saving:
             self._ports.stop(self.evidence.excluded[self._me])
 
@@ -299,7 +299,10 @@ class RollbackDetector:
             self._send(peer)
 
     def _renew_receipt(self) -> None:
-        """Advance this node's receipt, for admitted witnesses, to the last index that is committed and durable here."""
+        """Advance this node's receipt to the last index that is both committed and durable here.
+
+        Only the indexes for admitted peers among the `_witnesses` advance.
+        """
         replica = self._replica
         index = min(replica.engine.commit_index, replica.journal.durable_index)
         if index <= self._receipt_index:
@@ -320,7 +323,7 @@ class RollbackDetector:
         return [peer for peer, link in self._links.items() if link.supports_evidence and not is_observer(peer)]
 
     def _save(self) -> None:
-        """Start saving the evidence. Once it is durable, the next step sends it to the witnesses."""
+        """Start saving the evidence. Once it is durable, the next step sends it to the `_witnesses`."""
         # Token bucket: a quiet cluster saves after every change, and a busy one is rate-limited.
         full_bucket_at = self._now() - limits.EVIDENCE_BURST * limits.EVIDENCE_SECONDS
         self._save_at = max(self._save_at, full_bucket_at) + limits.EVIDENCE_SECONDS

@@ -33,7 +33,10 @@ from raftcluster.transport.ports import MessageStream
 PAUSE_SECONDS: Final = 0.5
 """How long offers are ignored after a failure, or after finding too little disk space."""
 ASK_AGAIN_SECONDS: Final = 3.0
-"""Interval at which a node without enough space asks for an offer. Older leaders add their whole log to each."""
+"""Interval at which a node that lacks disk space prompts the leader for another snapshot offer.
+
+Leaders of older releases send their whole log after each offer.
+"""
 NO_ROOM_SECONDS: Final = 600.0
 """Time after which a snapshot that did not fit is retried, even if no more space is free."""
 
@@ -41,7 +44,7 @@ log = logging.getLogger("raftcluster.node")
 
 
 class SnapshotFetcher:
-    """The fetcher of one node's snapshots. It fetches one at a time, each on its own thread."""
+    """Fetches snapshots for one node, one at a time and each on its own thread."""
 
     def __init__(
         self,
@@ -51,7 +54,7 @@ class SnapshotFetcher:
         post: Callable[[Callable[[], None]], None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Snapshots pass through the file `spool` into `store`. `post` runs a function on the tick thread."""
+        """Fetch snapshots into `store` by way of the file `spool`. `post` runs a function on the tick thread."""
         self._open_stream = open_stream
         self._spool = spool
         self._store = store

@@ -86,7 +86,7 @@ def serve(
 
 
 def _reporting_errors(chunks: Iterator[Chunk], stream: MessageStream) -> Iterator[Chunk]:
-    """Yield the chunks. If the store aborts the read, tell the receiver why, because its operator is waiting."""
+    """Yield the chunks. If the store aborts the read, send the reason to the receiver for its operator to see."""
     try:
         yield from chunks
     except (StorageFull, Unavailable) as error:
@@ -148,8 +148,8 @@ def fetch(
 def _receive(stream: MessageStream, file: BinaryIO, progress: CopyProgress) -> tuple[int, bytes]:
     """Write the blocks of a snapshot to `file`, and return the snapshot's index and its encoded anchor.
 
-    Raises `FrameError` if the snapshot is malformed or damaged, `Unavailable` if the stream stalls, and `StorageFull`
-    if the disk has no space for it.
+    Raises `FrameError` if the snapshot is malformed or damaged, `Unavailable` if the stream stalls or the sender
+    reports an error, and `StorageFull` if the disk has no space for the snapshot.
     """
     size = 0
     head = stream.receive(limits.FRAME_SECONDS)

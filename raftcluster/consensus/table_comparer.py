@@ -46,7 +46,7 @@ CHECKS: Final = {
     "majority": "Only a majority of all voters excludes a member.",
     "copies": "A table that was copied from a snapshot does not count for that majority.",
 }
-"""The rule of every check, by name. The simulation disables each one in turn to confirm that a run then fails."""
+"""A description of every check, by name. The simulation disables each in turn to confirm that a run then fails."""
 
 
 class KeySpan(NamedTuple):
@@ -80,11 +80,11 @@ class _Round:
     digests: dict[str, list[bytes | None]] = field(default_factory=dict)
     """Each node's digests, one per span. A digest is None if the node's application does not have the table."""
     copied: dict[str, list[str]] = field(default_factory=dict)
-    """Each node's copied tables, which do not count toward a majority."""
+    """For each node, the tables that it got from a snapshot, which do not count toward a majority."""
 
 
 class TableComparer:
-    """One node's part in the comparison rounds. Runs on the tick thread.
+    """Compares this node's tables with those of the other members, round by round. Runs on the tick thread.
 
     It attaches itself to the replica's observer and to the dispatcher, which drives it.
     """
@@ -143,7 +143,7 @@ class TableComparer:
         self._answer(entry[INDEX])
 
     def _on_written(self, written: Mapping[str, Iterable[bytes]]) -> None:
-        """Remember some of the recently written keys, for the samples."""
+        """Remember some of the recently written keys, so that the next rounds can sample them."""
         for table, keys in written.items():
             self._written[table] = list(islice(keys, limits.COMPARE_SAMPLE_ROWS))
 
@@ -152,7 +152,7 @@ class TableComparer:
             self._copied = dict.fromkeys(self._replica.applier.table_names, False)
 
     def _on_compare(self, peer: str, message: Message) -> None:
-        """Adopt the leader's findings and the progress of its pass, and answer as soon as its index is applied."""
+        """Handle a `compare` message: adopt the leader's findings and scan position, and reply at its index."""
         if peer != self._replica.engine.leader:
             # An answer without digests lets the peer's round end without waiting for this node.
             self._send(peer, {"type": "digests", "number": message["number"], "digests": None, "copied": []})
@@ -165,13 +165,13 @@ class TableComparer:
         self._answer(self._replica.engine.applied)
 
     def _update_tables(self) -> None:
-        """Restart the pass if the set of tables at the applied index has changed."""
+        """Restart the scan of all tables if the set of tables at the applied index has changed."""
         tables = dict.fromkeys(self._replica.applier.table_names, b"")
         if tables.keys() != self._cursors.keys():
             self._cursors = tables
 
     def _advance(self, spans: Iterable[KeySpan], was_unanimous: bool) -> None:
-        """Move the pass beyond the `spans` of a slice. `was_unanimous` is the outcome of the previous round."""
+        """Move the scan cursors past `spans`. `was_unanimous` is whether all voters agreed in the previous round."""
         if not was_unanimous:
             self._copied = dict.fromkeys(self._copied, False)
         for position, (table, start, stop) in enumerate(spans):
@@ -187,7 +187,10 @@ class TableComparer:
                     self._copied[table] = True
 
     def _answer(self, applied: int) -> None:
-        """Answer the leader once its index is applied. If a snapshot has skipped that index, send no digests."""
+        """Reply to the pending `compare` message once the index that it names has been applied.
+
+        If this node is already past that index, as after a snapshot, the reply has no digests.
+        """
         if self._request is None:
             return
         leader, request = self._request
@@ -213,7 +216,7 @@ class TableComparer:
         return _digest_of(self._rows(span)) if span.table in self._cursors else None
 
     def _rows(self, span: KeySpan) -> list[Row]:
-        """Return the rows in `span` as of the applied index, up to the limits that define a digest."""
+        """Return the rows in `span` as of the applied index, up to the row and size limits of a digest."""
         overlay = self._replica.applier.overlay
         is_single_key = bool(span.start) and span.stop == span.start + b"\0"
         if is_single_key:
@@ -283,7 +286,7 @@ class TableComparer:
                 self._round.awaited.add(peer)
 
     def _slice(self) -> dict[KeySpan, bytes]:
-        """Return the next spans of the pass, with their digests.
+        """Return the next spans of the scan through all tables, with their digests.
 
         The tables take turns, so that a small one does not wait for a large one.
         """
@@ -335,7 +338,7 @@ class TableComparer:
     # Leader side: judging a round.
 
     def _judge(self, finished: _Round) -> None:
-        """Exclude the outvoted nodes, and keep the other differences for the next round."""
+        """Evaluate a finished round: exclude outvoted nodes, and keep the other differences for the next round."""
         replica = self._replica
         voters = replica.journal.voters()
         nodes = finished.digests.keys() & {replica.me, *replica.guard.linked}
@@ -414,9 +417,10 @@ def _outvoted(
 
 
 def _distinct(found: Iterable[Disagreement], members: Collection[str]) -> list[Disagreement]:
-    """Return the first disagreement for each distinct partition of `members`, plus the first one in the ring.
+    """Deduplicate disagreements, keeping the first for each way in which they partition `members`.
 
-    Nodes other than `members` are removed from them, and at most `limits.COMPARE_SUSPECTS` are returned.
+    Of the disagreements in the result ring's table, only the first is kept. Nodes other than `members` are removed from
+    the groups, and at most `limits.COMPARE_SUSPECTS` disagreements are returned.
     """
     kept: dict[object, Disagreement] = {}
     for span, groups, copies in found:

@@ -20,7 +20,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.round_trips import ANSWER, FAILURE, HEARTBEAT, SILENCE, stretched
 
 FAR_SECONDS: Final = 0.1
-"""Margin by which a voter's round trip must exceed that of the nearest majority for the voter to count as far."""
+"""A voter counts as far if its round-trip time exceeds that of the nearest majority by at least this margin."""
 
 
 class Timeouts(NamedTuple):
@@ -29,7 +29,7 @@ class Timeouts(NamedTuple):
     majority_round_trip: float
     """Round-trip time to the nearest majority of the voters, which includes this node."""
     heartbeat: float
-    """Maximum interval between a leader's appends to each follower, except the far voters."""
+    """Maximum interval between a leader's appends to each follower, except far voters and observers."""
     far_voters: frozenset[str]
     """Voters that a commit does not wait for as long as the closer ones answer."""
     far_heartbeat: float
@@ -41,7 +41,7 @@ class Timeouts(NamedTuple):
     check_quorum: float
     """Time without an answer from a majority after which a leader steps down."""
     outage: float
-    """Time without hearing a leader that commits after which an outage starts."""
+    """How long a node may go without hearing a leader that commits before it reports an outage."""
 
 
 def derive(timing: Timing, voters: int, round_trips: Mapping[str, float], to_leader: float) -> Timeouts:

@@ -71,7 +71,7 @@ class MailLog:
         self._configure()
 
     def decided(self, asked: Mail, verdict: Verdict, source: str) -> None:
-        """Log the greylist's verdict without blocking. `source` names the caller."""
+        """Log the greylist's verdict on the mail `asked` without blocking. `source` names the caller."""
         if (writer := self._writer) is not None:
             writer.put((time.time(), source, asked, verdict))
 
@@ -162,13 +162,13 @@ class MailLog:
         return files.page(self.folder, after, since)
 
     def flush(self, seconds: float = 10.0) -> bool:
-        """Wait until all earlier entries are on disk.
+        """Wait until all earlier entries are on disk, except any that had to be dropped.
 
         Args:
             seconds: The timeout.
 
         Returns:
-            True if they are on disk, and False if the timeout expired.
+            True if no entries are left to write, and False if the timeout expired.
         """
         writer = self._writer
         return writer is None or writer.flush(seconds)
@@ -202,7 +202,7 @@ class MailLog:
         }
 
     def troubles(self) -> dict[str, str]:
-        """Return the problems for `Node.status`."""
+        """Return the log's current problem, if any, keyed by its alarm code, for `Node.status`."""
         writer = self._writer
         trouble = self._trouble if writer is None else writer.trouble
         return {"maillog": trouble} if trouble else {}
@@ -233,7 +233,7 @@ class MailLog:
             writer.note_dropped(count)
 
     def _configure(self) -> None:
-        """Apply the current settings. The threads run only if they are needed."""
+        """Apply the current settings, starting or stopping the writer and the exporter as needed."""
         with self._lock, self._supervision.adopting():
             if self._closed:
                 return

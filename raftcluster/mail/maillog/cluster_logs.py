@@ -41,7 +41,7 @@ class ClusterLogs:
         self._node_id, self._own, self._members, self._open, self._closing = node_id, own, members, open_stream, closing
 
     def read(self, since: float | None, *, follow: bool, own_only: bool = False) -> MergedLog:
-        """See `Node.logs`. With `own_only`, no other member is asked."""
+        """Return the merged mail log, as `Node.logs` does. With `own_only`, only this node's log is read."""
         if own_only:
             own = {name: source for name, source in self.sources().items() if source == self._page}
             return MergedLog(own, since, follow, self._closing)
@@ -106,9 +106,9 @@ def _page(
     wait: float,
     durable: Callable[[], int] | None = None,
 ) -> LogPage:
-    """Return a page of the log in `folder`, as a `merge.Source` does.
+    """Return a page of the log in `folder`, waiting up to `wait` seconds for new entries. See `merge.Source`.
 
-    Other members read only `durable` entries, because later numbers may be reused after a power loss.
+    If `durable` is given, later entries are left out, because their numbers may be reused after a power loss.
     """
     waited = 0.0
     try:

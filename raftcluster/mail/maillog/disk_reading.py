@@ -28,7 +28,10 @@ class DiskReading(Generic[T]):
         self._until = 0.0
 
     def get(self) -> T:
-        """Return the value. Blocks for at most twice `DISK_READ_SECONDS`."""
+        """Reread and return the value, or return the previous one if the disk is slow.
+
+        Blocks for at most twice `DISK_READ_SECONDS`, unless no thread can be started for the read.
+        """
         if self._reading.acquire(timeout=max(0.0, self._until - time.monotonic())):
             self._until = time.monotonic() + DISK_READ_SECONDS
             try:

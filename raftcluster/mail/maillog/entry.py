@@ -22,7 +22,7 @@ from raftcluster.mail.text import MAILLOG_TEXT, cut
 GREYLISTING: Final = "greylisting"
 """Category of the greylist's decisions. The next four constants are its actions."""
 VERIFIED: Final = "Verified"
-"""Action for mail that passed because its triplet has waited, now or earlier, or its client is known."""
+"""Action for mail that passed because its triplet has completed the delay, or its client has earned a pass."""
 REJECTED: Final = "Rejected"
 """Action for a first attempt, which is deferred."""
 NOT_VERIFIED: Final = "Rejected (not verified)"
@@ -66,7 +66,7 @@ class MailLogEntry(NamedTuple):
     message_id: str = ""
     """The Message-ID. Greylisting entries lack it, because Postfix asks before the message arrives."""
     subject: str = ""
-    """The subject. Greylisting entries lack it, because Postfix asks before the message arrives."""
+    """The message's subject. Greylisting entries lack it, because Postfix asks before the message arrives."""
     degraded: bool = False
     """True if the cluster did not decide in time."""
     lost: int = 0

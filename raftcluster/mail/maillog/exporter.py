@@ -9,8 +9,8 @@ settings change, the receiver confirms that it has read everything by closing it
 
 If files were deleted before they could be sent, the numbers show the gap, and a `Dropped` entry reports its length.
 
-Only durable entries are sent. During a backlog, the thread pauses after each group of entries, for half of the time in
-total, so that it does not slow down the node.
+Only durable entries are sent. During a backlog, the thread pauses after each group of entries, for about as long as the
+group took, so that it does not slow down the node.
 """
 
 from __future__ import annotations
@@ -51,13 +51,16 @@ LOOK_SECONDS: Final = 1.0
 SAVE_SECONDS: Final = 5.0
 """Interval at which the position is saved."""
 STEADY_SECONDS: Final = 5.0
-"""Time after which a connection counts as working. Some receivers refuse it only after the handshake."""
+"""How long a connection must last to count as working. Some receivers refuse it only after the handshake."""
 ALARM_SECONDS: Final = 60.0
 """How long the destination may be down or busy, for example during a restart, before an alarm is raised."""
 _BACKLOG_SHARE: Final = 1 / 2
 """Share of the time that the export of a backlog may take."""
 _LONGEST_REST_SECONDS: Final = 0.15
-"""Upper bound on the pause after a group. A slower group has mostly waited for the receiver, which costs nothing."""
+"""Maximum pause after sending a group of entries during a backlog.
+
+A group that would earn a longer pause spent most of its time waiting for the receiver, which costs the node nothing.
+"""
 
 
 def _not_exported(settings: MailLogSettings) -> str:
@@ -207,7 +210,7 @@ class Exporter(Background):
             target.close()
 
     def _resume(self) -> None:
-        """Read the saved position once. Raises `OSError`: without the position, entries would be skipped."""
+        """Load the saved position, the first time only. Raises `OSError` rather than risk skipping entries."""
         if not self._resumed:
             self._saved = files.exported(self._folder)
             if self._saved is not None:

@@ -22,11 +22,11 @@ from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs
 from raftcluster.mail.maillog.disk_reading import DiskReading
 
 MAILLOG_STREAMS: Final = 8
-"""Maximum number of concurrent streams on which members read this node's mail log, each for one of their clients."""
+"""Maximum number of concurrent streams on which members read this node's mail log, one per reading client."""
 
 
 def _is_date_certain(host: Host) -> bool:
-    """Return True unless this host's clock is far ahead of cluster time, or the node cannot tell."""
+    """Return False if this host's clock is far ahead of cluster time, or if cluster time cannot be read."""
     try:
         return not unconfirmed_ms(host.query("cluster", lambda tables, now: now), 1000 * time.time())
     except RaftclusterError:
@@ -40,7 +40,7 @@ def _write_once(extension: MailLogExtension, **entry: Any) -> None:
 
 
 class MailLogExtension(Extension):
-    """Once opened, provides this node's `maillog` and the `cluster_logs` of all members."""
+    """The extension that provides this node's `maillog`, and the `cluster_logs` of all members, once it is open."""
 
     name = "maillog"
     calls = (replace(remote.WRITE, run=_write_once), remote.COUNT_DROPPED, *remote_reading.CALLS)

@@ -132,7 +132,7 @@ class Appender:
     def __init__(
         self, folder: Path, settings: MailLogSettings, is_date_certain: Callable[[], bool] = lambda: True
     ) -> None:
-        """Sync what an earlier process left behind. Nothing is created before the first `append`.
+        """Open the log in `folder`, and sync its newest file. Nothing is created before the first `append`.
 
         No file is deleted for its age unless `is_date_certain` reports that the wall clock can be trusted.
         """
@@ -198,7 +198,10 @@ class Appender:
         return True
 
     def retain(self) -> None:
-        """Delete the oldest files that exceed the limits. One always remains, as its name holds the next number."""
+        """Delete the oldest files until the log is within `keep_bytes` and `keep_days`.
+
+        The newest file always remains, because its name preserves the entry numbering.
+        """
         found = [(each.path, each.path.stat()) for each in files(self.folder)]
         least = time.time() - self.settings.keep_days * DAY_SECONDS
         if any(each.st_mtime < least for _, each in found) and not self._is_date_certain():

@@ -51,7 +51,7 @@ _ACTION_BYTES: Final = 63
 _REPORTER_BYTES: Final = 100
 """Maximum length of `dvchost` in CEF's dictionary."""
 _KEPT_PARTS: Final = 256
-"""Size of the LRU caches for recurring message parts, in combinations of node, category, action and source."""
+"""Size of the LRU caches of recurring message parts, which depend on the node, category, action and source."""
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 """Prefix of an IPv4-mapped IPv6 address, whose last four bytes are the IPv4 address."""
 
@@ -78,7 +78,7 @@ class EntryKind(NamedTuple):
 
 
 FIELDS: Final = tuple(name for name in MailLogEntry._fields if name not in ("time", "sequence"))
-"""The fields of an entry's event."""
+"""The fields of an entry that are included in its event for the operating system's log."""
 _TEXT: Final = "{action}: {client} ({helo}) from <{sender}> to <{recipient}>, {reason}"
 
 KINDS: Final = {
@@ -162,7 +162,7 @@ OTHER: Final = EntryKind(
 
 
 def kind(category: str, action: str) -> EntryKind:
-    """Return the kind of an entry. It is `OTHER` for the categories of embedding applications."""
+    """Return the kind of an entry, or `OTHER` if it is not in `KINDS`, as for the quarantine or an application."""
     return KINDS.get((category, action), OTHER)
 
 
@@ -270,7 +270,10 @@ def _recurring_pairs(device: Device, category: str, action: str, source: str, li
 
 
 def _address_pairs(client: str) -> str:
-    """Return the CEF pairs for a client's IP address, or "" if it has none: receivers reject other text there."""
+    """Return the CEF pairs for a client's IP address, or "" if `client` is not one.
+
+    Receivers reject anything but an address in those keys.
+    """
     text = client.partition("%")[0]
     try:
         packed = inet_pton(AF_INET6 if ":" in text else AF_INET, text)
@@ -324,7 +327,7 @@ _stamp: Final = lru_cache(maxsize=1)(iso_time)
 
 @lru_cache(maxsize=_KEPT_PARTS)
 def _recurring_fields(device: Device, category: str, action: str) -> tuple[str, str, str, str]:
-    """Return a message's priority, its host, its MSGID, and the parameters with the ids of the node and the cluster."""
+    """Return a syslog message's priority, host, MSGID, and the parameters that identify the node and the cluster."""
     own = kind(category, action)
     priority = SYSLOG_FACILITY * 8 + SEVERITIES[own.event.severity]
     host = "".join(sign for sign in device.node if "!" <= sign <= "~")[:_HOST_CHARACTERS] or "-"

@@ -58,7 +58,7 @@ class Logged(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """Notice that a node does not answer, and why. An empty `reason` means that it answers again."""
+    """A notice that a node has stopped answering, and why. An empty `reason` means that it has recovered."""
 
     node: str
     reason: str
@@ -162,7 +162,7 @@ class MergedLog:
             yield from map(LineBatch.parsed, batches)
 
     def line_batches(self) -> Generator[LineBatch, None, None]:
-        """Yield the batches without parsing them. Use this instead of iterating over the log."""
+        """Yield the batches without parsing them. This is an alternative to iterating over the log; do not do both."""
         try:
             yield from self._batches()
         finally:

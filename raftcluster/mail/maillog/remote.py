@@ -17,7 +17,7 @@ class RemoteMailLog(ApiPart):
     """`Node.maillog` in another process, for logging the decisions of that process's own protections."""
 
     def write(self, /, category: str, action: str, **about: str | bytes) -> None:
-        """See `MailLog.write`, which lists the other arguments."""
+        """Log the decision of a protection, such as a virus scanner. `MailLog.write` describes the arguments."""
         entry = {"category": category, "action": action, **about}
         self._send({name: cut(value) for name, value in entry.items()})
 

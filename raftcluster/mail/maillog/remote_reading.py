@@ -46,14 +46,14 @@ class LogCursor(RemoteCursor):
         self._is_own_only = own_only
 
     def take(self) -> Value | None:
-        """See `Cursor`."""
+        """Return the next loaded batch, parsed, or None if there is none. See `Cursor.take`."""
         batch = super().take()
         if batch is None or self._call is _PARSED:
             return batch
         return LineBatch(batch["lines"], batch["notices"]).parsed().to_value()
 
     def fetch(self) -> Idle | None:
-        """See `Cursor`."""
+        """Load more batches, falling back to the `logs` call if the node is too old. See `Cursor.fetch`."""
         try:
             return super().fetch()
         except NodeTooOld:

@@ -65,7 +65,7 @@ class MailLogSettings:
 
     @classmethod
     def of(cls, values: Mapping[str, Value]) -> Self:
-        """Build the settings from configuration keys and values. Raises `Rejected` for an unknown key."""
+        """Build the settings from configuration keys and values. Raises `Rejected` for an unknown key or bad value."""
         named: dict[str, Any] = {}
         for key, value in values.items():
             name = key.removeprefix(PREFIX)

@@ -33,13 +33,13 @@ class ExportTarget(ABC):
     resend_seconds = 0.0
     """Entries sent at least this many seconds ago are assumed to have arrived."""
     resend_bytes = 0
-    """Entries followed by at least this many sent bytes are assumed to have arrived."""
+    """An entry is assumed to have arrived once at least this many bytes have been sent after it."""
     least_pause = 0.0
     """Minimum pause in seconds that the receiver needs after each group of entries during a backlog."""
 
     @abstractmethod
     def send(self, entries: Sequence[MailLogEntry], on_blocked: Callable[[], bool]) -> int:
-        """Send the entries, and return their size in bytes.
+        """Send the entries, and return their size in bytes, or 0 if the target does not track it.
 
         While the receiver accepts nothing, `on_blocked` is called repeatedly. If it returns False, the send is aborted.
         """
@@ -53,7 +53,7 @@ class ExportTarget(ABC):
         return 0
 
     def finish(self) -> bool:
-        """Shut the connection down gracefully. Return True if the receiver has read everything."""
+        """Shut the connection down gracefully. Return True if everything sent can be assumed to have arrived."""
         return True
 
     def close(self) -> None:
@@ -61,7 +61,7 @@ class ExportTarget(ABC):
 
 
 class SyslogReceiver(ExportTarget):
-    """A syslog server on another host."""
+    """A syslog server that is reached over UDP, TCP or TLS."""
 
     resend_bytes = 16 * limits.MIB  # more than the buffers of both hosts
 
@@ -87,7 +87,10 @@ class SyslogReceiver(ExportTarget):
         return size
 
     def _probe(self, datagram: bytes, on_blocked: Callable[[], bool]) -> None:
-        """Send the first datagram alone. A closed port is only reported afterward, and the others would be lost."""
+        """Send the first datagram by itself, and wait briefly for an error.
+
+        A closed port is reported only after a send, so any datagrams sent along with the first would be lost.
+        """
         self._probed = True
         self._link.send([datagram], on_blocked)
         time.sleep(PROBE_SECONDS)

@@ -30,12 +30,15 @@ from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 REPORT_WAITS: Final = 75_000
 """Maximum number of deferred mails that a report tracks at a time. Each takes 650 bytes."""
 REPORT_ORIGINS: Final = 64
-"""Maximum number of networks and pools in which a report looks for a mail's earlier attempts. Only botnets use more."""
+"""Maximum number of networks and pools tracked per mail, which only botnets exceed.
+
+It also limits how many waits with the same sender and recipient are searched for a mail's earlier attempts.
+"""
 
 
 DEFERRALS: Final = (REJECTED, NOT_VERIFIED)
 RETRY_HOURS: Final = 4
-"""How long a mail counts as waiting after its last attempt. After that, it counts as never having come back."""
+"""Number of hours without a retry after which a deferred mail counts as abandoned rather than waiting."""
 SILENCE_SECONDS: Final = 48 * 3_600
 """Time without an attempt after which the next attempt counts as a different mail."""
 
@@ -47,19 +50,22 @@ class MailWait:
     node: str
     began: float
     first: str
-    """The first attempt's client, client name, sender and recipient, as JSON. The whole entry would take a kilobyte."""
+    """The client, client name, sender and recipient of the first attempt, as a JSON array.
+
+    Only these fields are kept, because the whole log entry would take a kilobyte of memory.
+    """
     pool: str
-    """The first client's organization. Empty unless that client has a mail server's name."""
+    """The registered domain of the first attempt's client name. Empty if that name is missing or generic."""
     last: float = 0.0
     attempts: int = 0
     has_passed: bool = False
     why: str = "retry"
-    """The worst cause of the wait's length: `retry`, `early`, `restarted`, `forgotten` or `unavailable`.
+    """The most serious cause of the delay: `retry`, `early`, `restarted`, `forgotten` or `unavailable`.
 
-    With `retry` there is no cause but the sender's schedule.
+    `retry` means that the only cause is the sender's retry schedule.
     """
     origins: tuple[str, ...] = ()
-    """The networks and pools that have made attempts. The first one identifies the client."""
+    """The client networks and pools that attempts came from. Reports name the client by the first of them."""
 
     @property
     def seconds(self) -> int:
@@ -67,7 +73,7 @@ class MailWait:
         return round(self.last - self.began)
 
     def add(self, entry: MailLogEntry, origins: list[str]) -> None:
-        """Count an attempt. The last of its `origins` is its network."""
+        """Count an attempt. `origins` holds the client's pool, if it has one, followed by its network."""
         if entry.action not in DEFERRALS:
             self.has_passed = True
         elif entry.degraded and entry.reason not in ("new", "early"):
@@ -94,7 +100,7 @@ class OpenWaits:
         return iter(self._by_age)
 
     def add(self, node: str, entry: MailLogEntry) -> MailWait | None:
-        """Return the wait that the entry starts, continues or ends, or None for mail that passes immediately."""
+        """Process a log entry. Return the wait that it starts, continues or ends, or None if it belongs to none."""
         envelope = hash(envelope_of(entry))
         if entry.action not in DEFERRALS and envelope not in self._by_envelope:
             return None
@@ -132,7 +138,7 @@ class OpenWaits:
 
 
 def is_retry_overdue(last_attempt: float, now: float) -> bool:
-    """Return whether a mail that has not passed counts as never having come back. Times are in seconds."""
+    """Return True if a deferred mail has not been retried for `RETRY_HOURS`. The arguments are in seconds."""
     return now - last_attempt >= RETRY_HOURS * 3_600
 
 

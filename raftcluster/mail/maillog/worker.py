@@ -21,9 +21,9 @@ from raftcluster.internal.quiet_log import QuietLog
 from raftcluster.mail.maillog.remote import COUNT_DROPPED, WRITE, RemoteMailLog
 
 WRITE_SHARE: Final = 0.25
-"""Share of the usual call deadline for which the caller waits for the node's answer."""
+"""Timeout for the node's answer to a write, as a fraction of the default call deadline."""
 WRITE_PATIENCE_SECONDS: Final = 0.1
-"""How long the caller waits for a node that is down."""
+"""How long a write waits for a node that is down."""
 
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 

@@ -33,7 +33,7 @@ from raftcluster.mail.maillog.settings import MailLogSettings
 MAILLOG_QUEUE: Final = 32_768
 """Queue capacity, enough for a few seconds at full load. On overflow, new entries are dropped and counted."""
 MAILLOG_GROUP: Final = 256
-"""Number of lines written in one go, which blocks the interpreter's other threads for 0.3 ms."""
+"""Maximum number of lines written at a time. Encoding that many holds the GIL for 0.3 ms."""
 MAILLOG_RESERVE_BYTES: Final = 64 * MIB
 """Free disk space below which nothing is logged, because the replicated tables need the space more."""
 

@@ -15,14 +15,18 @@ T = TypeVar("T")
 LEAST_CHECKS: Final = 16
 """Initial and minimum number of concurrent checks on an overloaded node."""
 CALM_SECONDS: Final = 10.0
-"""Time without an overdue check after which the overload is over."""
+"""The overload ends once no check has been overdue for this long."""
 
 
 class CheckAdmission(Generic[T]):
     """The queue and adaptive concurrency limit for checks on an overloaded node. Used only by the server's thread."""
 
     def __init__(self, timely_seconds: float) -> None:
-        """The limit rises with each check that is decided within `timely_seconds`, and falls with each slower one."""
+        """Adapt the concurrency limit to the latency target `timely_seconds`.
+
+        A check that meets the target raises the limit if others are waiting. A slower one lowers it, down to
+        `LEAST_CHECKS`.
+        """
         self._timely_seconds = timely_seconds
         self._limit = LEAST_CHECKS
         self._overdue_at = -math.inf
@@ -42,7 +46,7 @@ class CheckAdmission(Generic[T]):
         return admitted
 
     def note_overdue(self, check: T, now: float) -> None:
-        """Record that a check was answered without the node. If it was admitted, it still occupies its slot."""
+        """Record that a check timed out and got the fallback answer. If it was admitted, it keeps its slot."""
         self._overdue_at = now
         if check in self.waiting:
             del self.waiting[check]

@@ -25,7 +25,7 @@ def receive_from_each(sockets: list[socket], most_bytes: int) -> list[bytes | OS
 
 @kernel
 def send_to_each(sockets: list[socket], messages: list[bytes]) -> list[int | OSError]:
-    """Send each socket its message, and return for each the number of bytes sent or the error."""
+    """Send each message on its socket. Return, for each socket, the number of bytes sent or the error."""
     results: list[int | OSError] = []
     for each, data in zip(sockets, messages, strict=True):
         try:

@@ -17,7 +17,7 @@ from raftcluster.transport.sockets import Socket
 POLICY_UNSENT_BYTES: Final = 65_536
 """High-water mark for unsent answers. Above it, the client's further requests wait."""
 POLICY_WAITING_READS: Final = 32
-"""Maximum number of reads, of up to 2 KiB each, that a connection buffers while their requests wait."""
+"""Maximum number of reads, of up to 2 KiB each, that a connection buffers before it pauses reading."""
 
 
 OnRequest = Callable[["PolicyConnection", Request], str | None]
@@ -84,7 +84,7 @@ class PolicyConnection:
         self._proceed(self._parser, now)
 
     def answer(self, action: str, now: float) -> None:
-        """Queue the answer to the current request. `data_sent` starts the next request."""
+        """Queue the answer to the current request. The next request is not processed until `data_sent`."""
         self.unsent += response(action)
         self.is_checking, self._since = False, now
 
@@ -105,7 +105,7 @@ class PolicyConnection:
         return (0 if is_paused or self.has_eof else EPOLLIN) | (EPOLLOUT if self.unsent else 0)
 
     def overdue(self, now: float, idle_seconds: float, request_seconds: float) -> str | None:
-        """Return the reason to disconnect the client, or None."""
+        """Return why the client should be disconnected for exceeding a timeout, or None if it has exceeded none."""
         waited = now - self._since
         if len(self.unsent) > POLICY_UNSENT_BYTES and waited > request_seconds:
             return "does not read its answers"

@@ -15,13 +15,16 @@ from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
 
 RESERVED_FILES: Final = 512
-"""File descriptors reserved for storage, members, workers, DNS lookups and the web server, rather than Postfix."""
+"""File descriptors that Postfix's connections must leave free.
+
+They are needed for storage, members, workers, DNS lookups and the web server.
+"""
 
 
 log = logging.getLogger("raftcluster.service")
 
 _ERRORS: Final = ("overdue", "malformed", "rejected", "refused", "unended")
-"""The server's counters of failed requests and connections."""
+"""Names of the server's counters of failed requests and connections."""
 
 
 class PolicySettings(NamedTuple):

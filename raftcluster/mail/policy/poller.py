@@ -91,7 +91,11 @@ class PolicyPoller:
         return readable
 
     def read(self, connections: list[PolicyConnection], checks: dict[PolicyConnection, Mail]) -> None:
-        """Read and process requests. Ordinary checks go straight into `checks`, and all others to `on_request`."""
+        """Read from `connections`, and process their requests.
+
+        A mail to check that arrives in one read on an idle connection goes straight into `checks`. Other requests go to
+        `on_request`.
+        """
         received, now = receive_from_each([each.socket for each in connections], READ_BYTES), time.monotonic()
         for connection, data, request in zip(connections, received, parse_requests(received, GRAMMAR), strict=True):
             if isinstance(request, Mail) and connection.begin_check(now):
@@ -148,7 +152,10 @@ class PolicyPoller:
             self.disconnect(connection, "error")
 
     def disconnect(self, connection: PolicyConnection, reason: str | None = "unended") -> None:
-        """Close now, after a best-effort send of pending answers. An unanswered request is counted under `reason`."""
+        """Close a connection, after a best-effort send of its pending answers.
+
+        An unanswered request is counted under `reason`, unless that is None.
+        """
         if reason is not None and connection.awaits_answer:
             self._count_unanswered(reason, 1)
         if connection.unsent:

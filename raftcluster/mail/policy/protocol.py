@@ -75,7 +75,7 @@ class Parser:
 
     @property
     def has_policy_request(self) -> bool:
-        """Whether the unfinished or malformed input declared itself a policy request, which a port scan does not."""
+        """Whether the incomplete or malformed input identifies itself as a policy request, unlike a port scan."""
         return self._attributes.get("request") == ACCESS_POLICY
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
@@ -158,9 +158,9 @@ GRAMMAR: Final = Grammar()
 
 @kernel
 def parse_requests(received: list[bytes | OSError], grammar: Grammar) -> list[Request | None]:
-    """Parse each read that is exactly one small, well-formed request without CR: a fast path that bypasses `Parser`.
+    """Parse each read that holds exactly one small, well-formed request without carriage returns.
 
-    The result has None for every other read.
+    This is a fast path that bypasses `Parser`. The result has None for every other read.
     """
     return [_whole_request(data, grammar) if isinstance(data, bytes) else None for data in received]
 
@@ -213,7 +213,7 @@ def is_outgoing(attributes: Attributes) -> bool:
 
 
 def has_policy_request(data: bytes) -> bool:
-    """Return True if the first bytes of a connection declare a policy request, which a port scan's do not."""
+    """Return True if the first bytes of a connection identify it as a policy request, unlike a port scan."""
     return f"request={ACCESS_POLICY}".encode() in data
 
 

@@ -66,18 +66,24 @@ from raftcluster.transport import sockets
 from raftcluster.transport.socket_file import SocketFile
 
 POLICY_IDLE_SECONDS: Final = 600.0
-"""Idle timeout of a connection, meant for clients that never finish a request. Postfix keeps its connections open."""
+"""Time after which an idle connection is closed. It is long because Postfix keeps its connections open."""
 
 
 log = logging.getLogger("raftcluster.policy")
 DEADLINE_MAX: Final = 60.0
 """Upper limit of the `deadline` in seconds. Postfix itself gives up after 100 s."""
 RESERVE_SHARE: Final = 0.1
-"""The server answers one brief read's time before its deadline, but by at most this fraction of the deadline."""
+"""Maximum fraction of the deadline that is held in reserve for a stalled read.
+
+The server gives its fallback answer `BRIEF_READ_SECONDS` before the deadline, or this fraction if that is less.
+"""
 GREYLIST_SHARE: Final = 0.95
-"""Fraction of the server's timeout that the greylist gets, so that its degraded verdict beats the server's fallback."""
+"""Fraction of the server's timeout that the greylist may use.
+
+It is below 1 so that the greylist's degraded verdict arrives before the server gives its own fallback answer.
+"""
 QUEUED_SECONDS: Final = 0.05
-"""Maximum time that a request may have waited and still join the batch of those that have just arrived."""
+"""A request that has waited this long on its connection is submitted alone, not with newly arrived ones."""
 DURATION_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 SOURCE: Final = "policy"
 OTHER_STATES: Final = ("CONNECT", "EHLO", "HELO", "MAIL", "DATA", "BDAT", "END-OF-MESSAGE")
@@ -122,7 +128,10 @@ class PolicyServer:
         idle_seconds: float = POLICY_IDLE_SECONDS,
         request_seconds: float = core_limits.FRAME_SECONDS,
     ) -> None:
-        """`deadline` is a hard limit: after that many seconds, the setting `on_unavailable` determines the answer."""
+        """Configure a server for `greylist` at the address `listen`.
+
+        `deadline` is a hard limit: after that many seconds, the setting `on_unavailable` determines the answer.
+        """
         if not 0 < deadline <= DEADLINE_MAX:
             raise Rejected(
                 f"an invalid deadline: {deadline} s", subject="deadline", remedy=f"above 0, at most {DEADLINE_MAX} s"
@@ -160,7 +169,7 @@ class PolicyServer:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Bind and start the server's thread. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
+        """Bind the sockets and start the server's thread. Raises `AddressInUse`, `MissingPrivilege` or `Refusal`."""
         thread = SupervisedPart("raftcluster-policy").new_thread(self._serve)
         with contextlib.ExitStack() as opened:
             try:
@@ -211,7 +220,10 @@ class PolicyServer:
         return len(self._connections) < self._limit
 
     def warnings(self) -> list[str]:
-        """Return warnings for the operator while the server is full, or has only been queried outside RCPT."""
+        """Return warnings for the operator.
+
+        There is one while the server is full, and one while it has been queried only at SMTP states other than RCPT.
+        """
         warnings = [] if self.has_room() else [FULL.format(limit=self._limit)]
         if self._other_state and not self._has_seen_rcpt:
             warnings.append(NOT_AT_RCPT.format(state=self._other_state))
@@ -253,7 +265,7 @@ class PolicyServer:
             self._shut()
 
     def _step(self, until: float) -> None:
-        """Run one turn of the loop: wait for events until `until` at most, submit all requests, send all answers."""
+        """Run one turn of the loop: wait for events, at most until `until`, then submit requests and send answers."""
         poller, answers = self._poller, self._answers
         self._is_asleep = True  # Set before checking the queue, so that a later verdict wakes the thread.
         if self._batches:
@@ -304,7 +316,10 @@ class PolicyServer:
         return NO_OPINION
 
     def _submit_queued(self, checks: dict[PolicyConnection, Mail]) -> None:
-        """Remove from `checks` those that waited behind another request, and submit each with its remaining time."""
+        """Submit each check that waited behind another request as its own batch, and remove it from `checks`.
+
+        Its deadline counts from when it arrived.
+        """
         for connection in self._queued:
             if connection in checks:
                 self._begin({connection: checks.pop(connection)}, connection.arrived_at)

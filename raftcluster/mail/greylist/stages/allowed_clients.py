@@ -23,9 +23,9 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES, network_in
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 LOOK_SECONDS: Final = 1.0
-"""Minimum age of the last read at which a changed table is read again, after a check has been answered."""
+"""Minimum interval between reads of the table. It is reread after a check is answered, if it may have changed."""
 LATE_SECONDS: Final = 3.0
-"""Age of the last read at which a changed table is read before a check is submitted."""
+"""Age at which a stale cache is refreshed before a check is submitted, instead of after it is answered."""
 
 
 class AllowedClients:
@@ -52,7 +52,7 @@ class AllowedClients:
         return self._is_stale and time.monotonic() >= self._next_read_at + LATE_SECONDS - LOOK_SECONDS
 
     def refresh(self) -> None:
-        """Read the new keys, page by page. Waits for the tick thread."""
+        """Read the keys added since the last refresh, page by page. Waits for the tick thread."""
         self._is_stale = False
         self._next_read_at = time.monotonic() + LOOK_SECONDS
         more = True

@@ -49,7 +49,7 @@ def check_types(mail: object) -> None:
 
 
 def check_valid(mail: Mail) -> None:
-    """Raise `Rejected` if the mail is invalid, and so can have no verdict."""
+    """Raise `Rejected` if the mail has a field of the wrong type, or an invalid client or recipient."""
     check_types(mail)
     network_of(mail.client, 32, 128)
     normal_recipient(mail.recipient)

@@ -46,7 +46,7 @@ class MailBatch:
 
     # Set when the batch is started.
     on_answers: OnAnswers = _not_started
-    """Callback that receives each place once, with its final answer."""
+    """Callback that receives the final answers. Each mail's `place` is passed to it once."""
     end: float = 0.0
     """The `time.monotonic()` value at which the deadline expires."""
 
@@ -92,7 +92,10 @@ class Outdated(NamedTuple):
 
 
 Outcome = Verdict | Outdated | RaftclusterError
-"""The result of stage 3 for one mail. An error is one that no setting turns into a verdict, such as `Forked`."""
+"""The result of stage 3 for one mail.
+
+It is an error only if `on_unavailable` cannot turn that error into a verdict, as with `Forked`.
+"""
 OnDecided = Callable[[MailBatch, Sequence[Outcome]], None]
 """Callback that receives a batch or part of one, with the outcome of each of its mails."""
 

@@ -28,7 +28,10 @@ from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 FLUSH_SECONDS: Final = 0.5
 """Timeout after which the `OverdueWatch` starts the collected checks, if the tick thread has not done so."""
 STEP_SECONDS: Final = 0.02
-"""Granularity of deadlines: single checks whose deadlines fall in one step share a batch, and the first's deadline."""
+"""Granularity at which the deadlines of single checks are grouped.
+
+Checks whose deadlines fall in the same step can share a batch, which gets the deadline of its first check.
+"""
 
 _Group = tuple[SettingsRevision, str, float]
 """Batching key of a check: its settings, its source, and the step in which its deadline falls."""
@@ -63,7 +66,7 @@ class Collector:
     def submit(
         self, callback: OnVerdict, mail: Mail, source: str, deadline: float, current: SettingsRevision | None = None
     ) -> None:
-        """Check a mail, as `Greylist.submit` does. A caller that knows that nothing is stale may pass `current`.
+        """Check a mail, as `Greylist.submit` does. Passing the `current` settings skips the refresh of stale state.
 
         Raises `Rejected` for an invalid argument, and `Forked` in a forked process. The callback is then not called.
         """

@@ -69,11 +69,14 @@ class CheckIntake:
         self._pipeline.start(batch, sorted_out, on_answers, end)
 
     def needs_record(self, mail: Mail) -> bool:
-        """Return True unless the mail is invalid or exempt, or may be exempt after a DNS lookup."""
+        """Return True if the mail can only be decided by looking up its greylist record.
+
+        That is not so if it is invalid, exempt, or exempt subject to a DNS lookup, or while the lists are not indexed.
+        """
         batch, _ = self._screen.screen(self._settings.known or SettingsRevision(0, {}), [mail])
         return bool(batch.mails)
 
     def probe(self) -> None:
-        """Run the stages of a check that leave no record, count or log entry. Raises what a check would raise."""
+        """Dry-run the parts of a check that leave no record, count or log entry. Raises what a check would raise."""
         self._pipeline.prepare(self._catch_up(), [_PROBE_MAIL])
         self._probe_log()

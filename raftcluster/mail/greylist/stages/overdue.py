@@ -16,9 +16,12 @@ from raftcluster.mail.greylist.verdict import Verdict
 GRACE_SECONDS: Final = 1.0
 """Maximum extra wait for a check with a short deadline, because the node may report a timeout late."""
 PROMISED_SECONDS: Final = 2.0
-"""Promised time for a verdict. A check with a longer deadline has its verdict within that deadline instead."""
+"""Time within which every check gets a verdict, unless its own deadline is longer."""
 RESERVE_SECONDS: Final = 0.12
-"""Margin before the promised time at which a check gives up on the node. For the cluster, the margin is doubled."""
+"""Safety margin: a check stops waiting for the node at least this long before its verdict is due.
+
+The margin for waiting for the cluster is twice as long.
+"""
 POLL_INTERVAL: Final = 0.05
 """Interval in seconds at which the watch polls for overdue checks, while any are in progress."""
 LEAST_SECONDS: Final = 0.001
@@ -43,7 +46,7 @@ def cluster_seconds(deadline: float) -> float:
 
 
 class OverdueWatch(Background):
-    """The watchdog thread that answers checks that the node leaves waiting. May be used from any thread."""
+    """The watchdog thread that answers checks that the node fails to answer in time. May be used from any thread."""
 
     def __init__(self, overdue: Callable[[Mail], Verdict]) -> None:
         """`overdue` returns the verdict for an overdue check, and must not block."""
@@ -55,7 +58,7 @@ class OverdueWatch(Background):
         self._was_used = False
 
     def mails(self, mails: Sequence[Mail], on_answers: OnAnswers) -> WatchedMails:
-        """Return the receiver for the node's answers to these mails, which passes them on to `on_answers`."""
+        """Return a relay that passes the node's answers for `mails` to `on_answers`, or fallback ones on timeout."""
         return WatchedMails(self, mails, on_answers, self._overdue)
 
     def add(self, give_up: Callable[[], None], end: float) -> None:
@@ -84,7 +87,10 @@ class OverdueWatch(Background):
 
 
 class WatchedMails:
-    """A relay of exactly one answer per mail: the node's, or else that of `overdue`. Callable from any thread."""
+    """A relay that delivers exactly one answer per mail. May be used from any thread.
+
+    The answer is the node's if it arrives in time, and otherwise the fallback from `overdue`.
+    """
 
     def __init__(
         self, watch: OverdueWatch, mails: Sequence[Mail], on_answers: OnAnswers, overdue: Callable[[Mail], Answer]
@@ -113,7 +119,7 @@ class WatchedMails:
         self._on_answers(places, answers)
 
     def give_up(self) -> None:
-        """Answer all mails that the node has not answered."""
+        """Deliver the fallback verdict for each mail that the node has not answered."""
         with self._lock:
             places = sorted(self._unanswered)
             self._unanswered.clear()

@@ -24,7 +24,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 
 
 class Pipeline:
-    """Stages 1 to 4 of a check, which hand their answers to a callback of stage 5. May be used from any thread."""
+    """Stages 1 to 4 of a check. They hand their answers to a callback of stage 5. May be used from any thread."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Pipeline:
         return batch, sorted_out
 
     def start(self, batch: MailBatch, sorted_out: SortedOut, on_answers: OnAnswers, end: float) -> None:
-        """Start finding the answer to each prepared mail, to be delivered by the `time.monotonic()` value `end`.
+        """Start deciding the prepared mails. Their answers are due by the `time.monotonic()` value `end`.
 
         `on_answers` receives each place once. It runs on any thread, possibly before this returns, and must not block.
         """
@@ -74,7 +74,7 @@ class Pipeline:
             on_answers(list(answers), list(answers.values()))
 
     def count_exempt(self, verdicts: Sequence[Verdict]) -> None:
-        """Count mails that passed without a command."""
+        """Count the verdicts of exempt mails, by reason."""
         with self._lock:
             for verdict in verdicts:
                 self._exempt[verdict.reason] += 1

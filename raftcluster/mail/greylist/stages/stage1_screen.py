@@ -6,7 +6,7 @@
 * It is `Unscreened`, because the node has not indexed its lists yet. It gets a degraded verdict.
 * It is *to be decided*, and joins the batch, along with what this node already knows about it.
 
-Most mail matches no rule. The `Sieve` finds the rest, so that only those mails are examined one by one.
+Most mail matches no rule. The `Sieve` finds the mails that might, so that only those are examined one by one.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
 
 _NO_ADDRESS: Final = b"\0"
-"""A sender that no list entry matches, used to see what the lists say about the rest of a mail."""
+"""A placeholder sender that matches no list entry, for matching a mail against the lists without its sender."""
 _ADDRESS_TYPES: Final = (str, bytes, bytearray)
 
 
@@ -114,7 +114,7 @@ class Screen:
 
 
 class Rules:
-    """The rules that exempt mail, under one revision of the settings and one of the lists."""
+    """The exemption rules for one revision of the settings and one revision of the lists."""
 
     def __init__(
         self, current: SettingsRevision, index: ListIndex, members: frozenset[str], dns: DnsChecks | None
@@ -219,7 +219,7 @@ class Sieve:
     """
 
     def __init__(self, rules: Rules, mail_class: type, block_shift: int, kept: int) -> None:
-        """The sieve caches the answers of `rules` for up to `kept` parts of each kind."""
+        """Create a sieve that caches the results of `rules` for up to `kept` values of each mail field."""
 
     def concerned(self, mails: Sequence[Mail]) -> Sequence[int]:
         """Return the ascending places of all mails that may be invalid, exempt or listed."""
@@ -233,7 +233,7 @@ def exempt(reason: str) -> Verdict:
 
 
 def _without_lists(mail: Mail) -> Rejected | Verdict | Unscreened:
-    """Apply only the rules that take precedence over the lists."""
+    """Screen a mail before the lists are indexed, using only the rules that take precedence over them."""
     try:
         valid_recipient(mail)
     except Rejected as error:
@@ -275,7 +275,7 @@ def _has_usable_types(mail: object) -> bool:
 
 
 def _check_client(client: str) -> None:
-    """Raise `Rejected` unless the client is an IP address. The first test accepts most forms, and is far cheaper."""
+    """Raise `Rejected` unless `client` is an IP address. The cheap `packed_address` is tried first."""
     try:
         packed_address(client)
     except (OSError, ValueError):

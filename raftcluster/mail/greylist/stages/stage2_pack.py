@@ -80,7 +80,10 @@ class Format(NamedTuple):
 
 
 class Parts:
-    """Callbacks that compute the parts of valid mails for the C extension, under one revision of the settings."""
+    """Callbacks through which the C extension normalizes a valid mail's client, name, sender and recipient.
+
+    An instance is valid for one revision of the settings.
+    """
 
     def __init__(self, current: SettingsRevision) -> None:
         self.current = current
@@ -98,7 +101,11 @@ class Parts:
         return b" ".join(networks)
 
     def name(self, name: str | None, client: str) -> tuple[bytes, bool, bool]:
-        """Return a name's pool, whether it gets the longer delay, and whether both are independent of the address."""
+        """Return the pool of a client's host name, and two flags.
+
+        The first is True if the name gets the longer delay. The second is True if neither the pool nor the first flag
+        depends on the client's address.
+        """
         if not name:
             return b"", False, True
         pool = pool_of(name, client)
@@ -117,7 +124,7 @@ class Parts:
 
 @kernel
 class CheckPacker:
-    """The fast packer of valid mails, under one revision of the settings. May be used from any thread.
+    """The C extension's fast packer for one revision of the settings. May be used from any thread.
 
     Without the C extension, this class leaves all mails to `CheckRequest`.
     """

@@ -54,7 +54,7 @@ OUTAGE_SHARE: Final = 1 / 3
 
 
 class Decider:
-    """Stage 3, which decides batches by the cluster's records or by this node's own. May be used from any thread."""
+    """Stage 3, which decides batches using the cluster's records or this node's own. May be used from any thread."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class Decider:
     # Decisions by the cluster.
 
     def _merge_and_propose(self, local: LocalDecisions, batch: MailBatch, on_decided: OnDecided) -> None:
-        """Propose each check once this node's own record of its triplet, if it has one, is merged."""
+        """Propose the checks. One whose triplet has a local record is proposed after that record has been merged."""
 
         def on_merged(one: MailBatch, error: RaftclusterError | None) -> None:
             if error is None:
@@ -210,7 +210,10 @@ class Decider:
         *,
         has_cluster_failed: bool = False,
     ) -> None:
-        """Decide by this node's own table. If that table is full, `errors` supply the reasons for the verdicts."""
+        """Decide using this node's own table.
+
+        A mail that the table has no room for gets a degraded verdict, with its item of `errors` as the reason.
+        """
         lists = []
         for start in range(0, len(batch.mails), GROUP):
             ats = range(start, min(start + GROUP, len(batch.mails)))

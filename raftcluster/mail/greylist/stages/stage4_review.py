@@ -84,7 +84,7 @@ class Review:
         self._by_dns = None if dns is None else _DnsReview(dns, go_round, count_exempt, on_facts)
 
     def review(self, batch: MailBatch, outcomes: Sequence[Outcome]) -> None:
-        """Hand the final outcomes to the batch's `on_answers`, and follow up on the others."""
+        """Pass final outcomes to the batch's `on_answers`, re-run outdated checks, and query DNS where it matters."""
         by_dns = self._by_dns
         for_dns = [] if by_dns is None else _open_to_dns(batch, outcomes)
         if not for_dns and Outdated not in map(type, outcomes):
@@ -144,7 +144,7 @@ def _leave(batch: MailBatch, at: int) -> _Waiting:
 
 
 class _DnsReview:
-    """The DNS part of stage 4. It queries per mail, and batches the mails that become ready to be re-run together."""
+    """The DNS part of stage 4. It queries DNS for each mail, and batches the mails that must then be re-run."""
 
     def __init__(
         self,
@@ -221,7 +221,7 @@ class _DnsReview:
             on_answer(deferral)
 
     def _record_late_pool(self, waiting: _Waiting, deferral: Verdict, facts: DnsFacts) -> None:
-        """Record the pool of a first attempt for its retry, even though DNS answered too late for its verdict."""
+        """Record a first attempt's pool when DNS answers after the verdict, so that the retry can still be matched."""
         if deferral.reason == "new" and (pool := _pool_of(waiting, facts)):
             unhurried = waiting._replace(end=time.monotonic() + limits.CALL_SECONDS)
             self._repeat(unhurried, waiting.findings._replace(pool=pool), lambda _: None)
@@ -272,6 +272,6 @@ def _answer_each(group: Sequence[_Waiting], places: Sequence[int], answers: Sequ
 
 
 def _pool_of(waiting: _Waiting, facts: DnsFacts) -> str:
-    """Return the pool that SPF gives a mail, or an empty string if it has none or pools are off."""
+    """Return the pool that a mail's SPF result implies, or an empty string if there is none or pools are off."""
     current = waiting.current
     return spf_pool(waiting.mail, facts) if current.has_aliases and current.settings.pools else ""

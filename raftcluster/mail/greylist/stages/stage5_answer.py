@@ -22,7 +22,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 log = logging.getLogger("raftcluster.greylist")
 
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
-"""Callback that receives a verdict, or the `Rejected` error of an invalid request."""
+"""Callback that receives either a verdict or an error, such as `Rejected` for an invalid request."""
 WriteLog = Callable[[Sequence[Mail], Sequence[Verdict], str], None]
 """Callback that writes the verdicts of mails to the mail log, with the source of their checks."""
 CountUnanswered = Callable[[str, int], None]
@@ -85,7 +85,10 @@ class Answering:
                 log.exception("a caller's callback failed")
 
     def answer_at_once(self, callback: OnVerdict, mail: Mail, source: str, verdict: Verdict) -> None:
-        """Answer a single exempt mail on the caller's own thread, where an interrupt or exit propagates as usual."""
+        """Answer a single exempt mail on the caller's own thread.
+
+        `KeyboardInterrupt` and `SystemExit` from the callback propagate. Other exceptions are logged.
+        """
         if source:
             self._log((mail,), (verdict,), source)
         try:

@@ -22,7 +22,7 @@ from raftcluster.mail.greylist.verdict import Verdict, undecided
 DEGRADED_KEPT: Final = 10_000
 """Maximum number of triplets for which the node counts degraded verdicts, for `explain`."""
 INSTANCES_KEPT: Final = 10_000
-"""Maximum number of SMTP transactions for which the node remembers which recipient got the header."""
+"""Maximum number of SMTP transactions for which the node remembers which recipient got the X-Greylist header."""
 VERDICTS_KEPT: Final = 4_096
 """Size of the LRU cache for each kind of verdict. Creating a verdict costs as much as packing its check."""
 
@@ -37,7 +37,7 @@ _WITHOUT_WAIT: Final = {
 
 
 class Verdicts:
-    """The factory of one node's verdicts. May be used from any thread."""
+    """Creates one node's verdicts, and counts those that the cluster did not decide. May be used from any thread."""
 
     def __init__(self, node_name: str) -> None:
         self._node_name = node_name
