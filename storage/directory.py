@@ -172,7 +172,7 @@ class DataDirectory:
         return cls(root, None)
 
     def add_folders(self, names: Iterable[str]) -> None:
-        """Register more folders whose open files a forked child must close, as it does the log's."""
+        """Register additional folders whose open files are released in a forked child, like those of the log."""
         prefixes = [f"{self.path.resolve()}/{name}/" for name in names]
         self._closed_in_forks += prefixes
         forks.release_files(prefixes)
@@ -237,7 +237,8 @@ class DataDirectory:
         """Return the contents of before.json, which records what existed before the directory was created.
 
         "existed" is whether the directory itself already existed. "made" lists the parent directories that `create`
-        created, deepest first. Raises `StorageFailed` if the file is damaged.
+        created, deepest first. If the file is missing, the directory is assumed to have existed. Raises `StorageFailed`
+        if the file is damaged.
         """
         file = self.path / BEFORE
         before = read_object(file)
@@ -418,7 +419,10 @@ def archive(path: str | os.PathLike[str]) -> Path:
 
 
 def neighbours(path: str | os.PathLike[str]) -> list[Path]:
-    """Return the archives of other data directories next to `path`, skipping any that other users can write to."""
+    """Return the `archive` folders of the other data directories next to `path`.
+
+    Folders that belong to another user, or that other users can write to, are skipped.
+    """
     root = Path(path).absolute()
     try:
         found = [*root.parent.glob(f"*-{DESTROYED}"), *root.parent.glob(f"*/{DESTROYED}")]

@@ -16,11 +16,15 @@ from raftcluster.internal import limits
 REBUILD: Final = "stop this node and let it join again: raftcluster rejoin"
 
 LOG_RESERVE_SHARE: Final = 1 / 4
-"""Fraction of the reserve that the log leaves free, for the records that shorten it and for the node's small files."""
-REUSE_RESERVE_SHARE: Final = 1 / 8
-"""Fraction of the reserve that must be free for LMDB to reuse pages, as some file systems need space to overwrite.
+"""Fraction of the disk reserve that ordinary log writes leave free.
 
-It is smaller than `LOG_RESERVE_SHARE`, because a full log can only be shortened after a checkpoint.
+That space is kept for the records that shorten the log, and for the node's small files.
+"""
+REUSE_RESERVE_SHARE: Final = 1 / 8
+"""Fraction of the disk reserve that must be free for LMDB to reuse pages.
+
+Some file systems need free space even to overwrite data. The value is smaller than `LOG_RESERVE_SHARE`, because a full
+log can only be shortened after a checkpoint.
 """
 
 

@@ -43,7 +43,10 @@ DATA: Final = "data.mdb"
 LOCK: Final = "lock.mdb"
 DRAFT_PREFIX: Final = "draft-"
 SPARE_PAGE_BYTES: Final = 1 * limits.MIB
-"""A file has room if its free pages exceed this size. The margin covers recently freed pages, not yet reusable."""
+"""Size of the free pages that a transaction must leave in its file when the disk is nearly full.
+
+This margin accounts for recently freed pages, which LMDB cannot reuse yet.
+"""
 
 _draft_numbers: Final = count(1)
 """Source of unique draft names. py-lmdb refuses to open the same name twice, even after the file was renamed."""
@@ -80,7 +83,7 @@ def _file_bytes(env: lmdb.Environment) -> int:
 
 
 class Usage(NamedTuple):
-    """How much has been written to an environment."""
+    """The commit count and the file size of an LMDB environment."""
 
     commits: int
     """The number of transactions that have changed the file."""
@@ -100,8 +103,9 @@ class Environment:
 
         A *draft* is an empty environment next to the one at `path`, which it replaces on `publish`.
 
-        Raises `StorageFailed` if the environment is damaged, `StorageFull` if even an empty one does not fit, and
-        `MissingPrivilege` if this user may not use it.
+        Raises `StorageFailed` if the environment is damaged, `StorageFull` if even an empty one does not fit,
+        `MissingPrivilege` if this user may not use it, and `StorageRefusal` if its directory cannot be created for
+        another reason.
         """
         self.path = path
         self.is_closed = False
@@ -149,7 +153,10 @@ class Environment:
             raise refusal from error
 
     def _check_free_pages(self, transaction: Transaction) -> None:
-        """Raise `StorageFull` unless the databases, as `transaction` sees them, leave room in the current file."""
+        """Raise `StorageFull` unless `transaction` fits into the file's free pages, with `SPARE_PAGE_BYTES` to spare.
+
+        The error is also raised if the disk has too little space left even for reusing pages.
+        """
         free_page_bytes = self.usage().file_bytes
         for name in database_names(transaction):
             stat = transaction.stat(self.database(name, transaction))

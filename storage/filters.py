@@ -28,7 +28,7 @@ MAX_ROWS: Final = 28_000_000
 """Maximum number of rows in a table that gets a filter. With more, a new filter would soon be full again."""
 BITS_PER_KEY: Final = 8
 SLICE_SECONDS: Final = 0.005
-"""Time budget for one slice."""
+"""Time budget for one slice, that is, for one step of reading a table's keys into a filter."""
 PART_KEYS: Final = 512
 """Number of keys that a slice reads between checks of the clock."""
 
@@ -42,7 +42,10 @@ class _Draft:
     table: str
     filter: BloomFilter
     unread: list[str]
-    """Databases that remain to be read. The table comes after its runs, because sweeps move keys into it."""
+    """Names of the databases that remain to be read.
+
+    The table comes after its runs, because a sweep moves keys from the runs into the table.
+    """
     next_key: bytes = b"\0"
     """Key at which to resume reading `unread[0]`."""
 
@@ -62,7 +65,7 @@ class FilterBuilder:
         return self._draft is not None or bool(self._candidates)
 
     def add(self, state: StoreState, table: str, keys: Iterable[bytes]) -> None:
-        """Add the keys that a unit changes in `table`. Must be called before the unit is committed."""
+        """Add the keys that a checkpoint changes in `table` to its filters. Call this before the checkpoint commits."""
         complete = state.filters.get(table)
         if complete is not None:
             complete.add(keys)

@@ -18,13 +18,16 @@ from raftcluster.storage.directory import DataDirectory, refusals
 log = logging.getLogger(__name__)
 
 FORMER: Final = "former"
-"""Folder in the data directory with a subfolder of old data for each member that `rejoin` has replaced."""
+"""Folder in the data directory where `rejoin` keeps old data, with one subfolder for each former member id."""
 _SUFFIX: Final = ".records"
 """Suffix of a records file, which has one line per row: the key and the value in hexadecimal."""
 
 
 def save_records(directory: DataDirectory, node_id: str, table: str, rows: Iterable[tuple[bytes, bytes]]) -> None:
-    """Durably save a table's rows alongside the old data of member `node_id`. Raises the usual storage errors."""
+    """Durably save a table's rows alongside the old data of member `node_id`.
+
+    Raises the same errors as `DataDirectory.write`.
+    """
     name = f"{FORMER}/{node_id}/{table}{_SUFFIX}"
     directory.write(name, b"")  # Creates the folders and sets the file's mode.
     with refusals(directory.path / name), (directory.path / name).open("w") as file:

@@ -29,7 +29,10 @@ if TYPE_CHECKING:
 
 SUFFIX: Final = ".keys"
 WRITE_INTERVAL: Final = 2.0
-"""Minimum seconds between file writes, so that a burst of changes does not write a file for every short-lived run."""
+"""Minimum interval between key file writes, in seconds.
+
+It keeps a burst of changes from writing a file for every short-lived run.
+"""
 
 
 class KeyFiles:

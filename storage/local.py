@@ -22,8 +22,8 @@ VALUES: Final = "values"
 class LocalStore:
     """A durable key-value store. Each write is durable when its call returns. The environment is opened on first use.
 
-    Thread-safe: calls are serialized. Every method may raise `StorageFull`, `StorageFailed` or `MissingPrivilege`, and
-    raises `Unavailable` once the store is closed.
+    Thread-safe: calls are serialized. Reads and writes may raise `StorageFull`, `StorageFailed` or `MissingPrivilege`,
+    and raise `Unavailable` once the store is closed.
     """
 
     def __init__(self, path: Path) -> None:

@@ -40,7 +40,10 @@ from raftcluster.storage.segment import Damage, LogState, Replay, SegmentPositio
 RETRY_SECONDS: Final = 0.1
 """Interval between write retries while the disk is full."""
 MANY_SEGMENTS: Final = 16
-"""Segment count above which each new segment is larger than the last, since a log reader opens them all together."""
+"""Number of segments above which new segments double in size, up to `limits.SEGMENT_BYTES`.
+
+This keeps their number low, because a reader of the log opens all of them at the same time.
+"""
 SUFFIX: Final = ".segment"
 NEXT: Final = "next"
 
@@ -56,7 +59,7 @@ logger = logging.getLogger(__name__)
 class _Segment:
     path: Path
     number: int
-    """The number of its first frame."""
+    """Sequence number of the segment's first frame."""
     length: int
     """The size of the file."""
     last: int = 0
@@ -85,7 +88,7 @@ class StoredLog:
         return self.end.sequence - 1
 
     def check(self, frames: int = 0) -> None:
-        """Raise `StorageFailed` if the log is damaged or has fewer than the `frames` that were once durable."""
+        """Raise `StorageFailed` if the log is damaged, or has fewer than `frames` frames, the last known count."""
         if self.damage:
             raise disk.corrupt(self.path, self.damage)
         if self.frames < frames:
@@ -278,7 +281,7 @@ class LogStore:
         self._set_health("full" if isinstance(refusal, StorageFull) else "failed", refusal)
 
     def _write(self, records: Sequence[Record]) -> None:
-        """Write one frame durably. If this raises, nothing has changed."""
+        """Durably write `records` as one frame. If the write fails, the log's in-memory state does not include them."""
         if not records:
             return
         state = self._state.copy()
@@ -515,7 +518,10 @@ def _write_at(file: int, data: bytes, offset: int) -> None:
 
 
 def _erase(file: int, start: int, stop: int) -> None:
-    """Zero out a frame, in such an order that an interruption leaves either no frame or a torn one at `start`."""
+    """Zero out the frame from `start` to `stop`.
+
+    The writes are ordered so that an interruption leaves either no frame or a torn one at `start`.
+    """
     middle = min(start + segment.HEAD_BYTES, stop)
     for first, last in ((max(start, stop - 1), stop), (middle, stop), (start, middle)):
         _write_at(file, bytes(last - first), first)

@@ -30,29 +30,32 @@ from raftcluster.storage.ports import Chunk, Snapshot
 from raftcluster.storage.view import View, take_rows
 
 STALL_SECONDS: Final = 300.0
-"""Time without fetching a chunk after which a reader counts as stalled. A slow link takes minutes to drain buffers."""
+"""Time without fetching a chunk after which a reader counts as stalled.
+
+It is long because a slow link can take minutes to drain its buffers.
+"""
 STALL_GROWTH_BYTES: Final = 64 * MIB
-"""File growth since a stalled read's last chunk, above which the read is aborted."""
+"""How much the file may grow after a stalled reader's last chunk before the read is aborted."""
 
 logger = logging.getLogger(__name__)
 
 
 class _Shortage(NamedTuple):
-    """A record that a read has used up its half of the available space.
+    """A record of a read that was aborted because the file had grown by half of the available space.
 
-    Scheduled jobs and peers retry, and would fill the disk one half at a time. So until there is more space, later
-    reads must make do with the pages that the aborted read left free. LMDB does not report when those run out, so we
-    count commits instead.
+    Scheduled jobs and peers retry, and each retry would use up half of the remaining space. Until there is more space,
+    later reads must therefore make do with the pages that the aborted read left free. LMDB does not report when those
+    run out, so we count commits instead.
     """
 
     grown_bytes: int
-    """How much the file grew. The shortage lasts as long as the available space is less than this."""
+    """How much the file grew during that read. The shortage lasts while less space than this is available."""
     safe_commits: int
-    """Number of commits for which a later read may stay open: half as many as the aborted read saw."""
+    """Number of commits for which a later read may stay open: half as many as occurred during the aborted read."""
 
 
 class _Read:
-    """The view behind one snapshot, and the figures needed to assess its cost."""
+    """One long read: the view of the tables behind a snapshot, and the file's usage since the read began."""
 
     def __init__(self, view: View) -> None:
         self.view = view
@@ -69,7 +72,7 @@ class _Read:
         self.usage_at_progress = self.view.env.usage()
 
     def end(self, error: RaftclusterError | None = None) -> None:
-        """Release the view. Idempotent, and may be called from any thread."""
+        """Release the view, and record `error` as the reason if the read is aborted. Idempotent and thread-safe."""
         with self.lock:
             if not self.is_open:
                 return
@@ -123,7 +126,7 @@ class LongReads:
             self._is_closed = True
 
     def _watch(self, view: View) -> _Read:
-        """Register and return a read of `view`. Its cost is checked before each write to its file."""
+        """Register and return a read of `view`. Before each write to the file, the store checks whether to abort it."""
         read = _Read(view)
         with self._reads_lock:
             self._reads.add(read)
@@ -150,7 +153,7 @@ class LongReads:
 
     @contextmanager
     def _step(self, read: _Read) -> Iterator[None]:
-        """Keep the view of `read` usable during the block, or raise the reason why it no longer is."""
+        """Keep the view of `read` valid during the block. Raise an error if it was already aborted or closed."""
         with self.lock, read.lock:
             self._check_open()
             if read.error is not None:
@@ -189,7 +192,10 @@ class LongReads:
                 read.end(self._stalled(idle_seconds, idle_bytes))
 
     def _end_reads_that_hold_pages(self, env: Environment) -> None:
-        """Abort the reads that pin pages, after a write ran out of space without warning, such as under a quota."""
+        """Abort the reads that keep replaced pages from being reused.
+
+        Called after a write ran out of space without warning, for example because of a quota.
+        """
         for read in self._open_reads(env):
             if env.usage().commits > read.usage_at_begin.commits:
                 read.end(self._no_room())

@@ -19,11 +19,14 @@ _FORMAT: Final = (0xBEEFC0DE, 1)
 """Magic number and version of LMDB 0.9."""
 _META: Final = struct.Struct("<16xII16xI36xQ4xH34xQQQ")
 _DATABASE: Final = struct.Struct("<4xH34xQ")
-"""The record of a named database: its flags and its root page."""
+"""Layout of LMDB's record for a named database: its flags and its root page."""
 _PAGE_HEAD: Final = struct.Struct("<10xHH2x")
-"""The page's flags, and the end of the node offsets that follow the header."""
+"""Layout of a page header: the page's flags, and the end of the node offsets that follow the header."""
 _NODE_HEAD: Final = struct.Struct("<IHH")
-"""The value's length, the flags and the key's length. In a branch, the first two hold the child's page number."""
+"""Layout of a B-tree node's header: the value's length, the flags and the key's length.
+
+In a branch page, the first two fields hold the child's page number instead.
+"""
 _NUMBER: Final = struct.Struct("<Q")
 _PAGE_SIZES: Final = frozenset(1 << bits for bits in range(9, 17))
 _NO_PAGE: Final = 2**64 - 1
@@ -40,7 +43,10 @@ _UNREADABLE: Final = (struct.error, ValueError)
 
 
 class _Meta(NamedTuple):
-    """The fields of a meta page, one of the file's first two pages. The one with the later transaction is current."""
+    """The fields of a meta page.
+
+    The file's first two pages are meta pages, and the one with the higher transaction number is current.
+    """
 
     magic: int
     version: int

@@ -27,7 +27,10 @@ Record = (
 )
 
 Health = Literal["ok", "full", "failed"]
-"""Health of a store. When "full", it writes its queue once there is space. When "failed", it never writes again."""
+"""Health of a store.
+
+A "full" store writes its queued work once there is disk space again. A "failed" store never writes again.
+"""
 
 
 Row = tuple[bytes, bytes]
@@ -104,7 +107,7 @@ class Log(Protocol):
 
     health: Health
     on_durable: Callable[[int], None]
-    """Called with the latest ticket that has become durable."""
+    """Callback that receives the latest durable ticket, which is a number returned by `submit`."""
     on_health: Callable[[Health, str], None]
     """Called with the log's new health and the reason for it."""
 
@@ -139,7 +142,7 @@ class Unit:
     """The changes of one checkpoint, written in one transaction."""
 
     index: int
-    """The log index that the tables reach with this unit. It never decreases on disk."""
+    """The log index up to which these changes bring the tables. The index stored on disk never decreases."""
     changes: Mapping[str, Changes]
     """Maps the full name of each changed table to its changes."""
     anchor: bytes
@@ -148,7 +151,7 @@ class Unit:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The tables at the index of one durable unit."""
+    """The contents of all tables as of one checkpoint (see `Unit`)."""
 
     index: int
     anchor: bytes
@@ -186,7 +189,7 @@ class TableStore(Protocol):
     """Called with the store's new health and the reason for it."""
 
     def anchor(self) -> tuple[int, bytes] | None:
-        """Return the index and the anchor of the newest unit as of the last `refresh`, or None if there is no unit."""
+        """Return the index and anchor of the newest checkpoint as of the last `refresh`, or None if there is none."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return the value of `key` as of the last `refresh`, or None."""
@@ -201,7 +204,7 @@ class TableStore(Protocol):
         """Return the last `limit` rows with start <= key < stop, in descending order, as of the last `refresh`."""
 
     def refresh(self) -> None:
-        """Make the newest durable unit visible to reads."""
+        """Make the newest durable checkpoint visible to reads."""
 
     def renew(self) -> None:
         """Release the old pages that the read transaction pins, so that their space can be reused.
@@ -210,7 +213,7 @@ class TableStore(Protocol):
         """
 
     def record_log_end(self) -> None:
-        """Queue a write that records how much of this node's log is durable, as each unit does.
+        """Queue a write that records how much of this node's log is durable. Every checkpoint records this too.
 
         The rows and the anchor are unchanged.
         """
@@ -223,7 +226,7 @@ class TableStore(Protocol):
         """
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
-        """Return the tables as of the newest durable unit, in chunks of about `chunk_bytes`.
+        """Return the tables as of the newest durable checkpoint, in chunks of about `chunk_bytes`.
 
         Returns None if nothing was ever written. Raises `Unavailable` once the store is closed.
         """

@@ -15,9 +15,9 @@ from typing import Final
 from raftcluster.internal.limits import MIB
 
 PIECE_BYTES: Final = MIB
-"""Bytes read per step. This takes 8 ms on a cloud volume."""
+"""Number of bytes read per step, which takes 8 ms on a cloud volume."""
 MEMORY_SHARE: Final = 0.5
-"""Largest fraction of the host's memory that a preloaded file may take. Other programs need the rest."""
+"""Maximum size of a file to preload, as a fraction of the host's memory. Other programs need memory too."""
 OWN_CGROUPS: Final = Path("/proc/self/cgroup")
 CGROUPS: Final = Path("/sys/fs/cgroup")
 _LIMIT_FILES: Final = {"": "memory.max", "memory": "memory.limit_in_bytes"}
@@ -42,7 +42,7 @@ def _memory_bytes() -> int:
 
 
 class Preloader:
-    """Reads a file once, piece by piece."""
+    """Reads a file into the page cache piece by piece, unless it is too large for the host's memory."""
 
     def __init__(self, file: Path) -> None:
         size = file.stat().st_size

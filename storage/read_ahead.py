@@ -28,11 +28,11 @@ SHORT_SCAN_ROWS: Final = 32
 MIN_LEAVES: Final = 64
 """Minimum number of leaves that a database needs for read-ahead."""
 FIRST_WINDOW_LEAVES: Final = 8
-"""Number of leaves in a scan's first prefetch. Each later prefetch doubles it."""
+"""Number of leaf pages in a scan's first prefetch. The number then doubles, up to `MAX_WINDOW_LEAVES`."""
 MAX_WINDOW_LEAVES: Final = 64
 """Maximum number of leaves in one prefetch. A cloud volume delivers them in about 2 ms."""
 MAX_GAP_PAGES: Final = 3
-"""Maximum number of other pages between two leaves that count as neighbors."""
+"""Maximum number of other pages between two leaf pages that are prefetched in one request."""
 
 _TREE: Final = struct.Struct("=6xH8xQ8xQQ")
 """Layout of LMDB's record for a named database, with the fields of `_Tree`."""
@@ -151,7 +151,7 @@ def _key_of(item: bytes | tuple[bytes, bytes]) -> bytes:
 
 
 def _read_tree(transaction: _Transaction, database: str) -> _Tree | None:
-    """Return a database's B-tree metadata as last committed, or None if it is not worth reading ahead."""
+    """Return a database's B-tree metadata as last committed, or None if it is unknown or the tree is too small."""
     row = transaction.get(database.encode())
     if row is None or len(row) != _TREE.size:
         return None

@@ -61,7 +61,7 @@ def _padded(part: bytes) -> bytes:
 
 
 def _can_overwrite(old: Sequence[bytes], new: Sequence[bytes]) -> bool:
-    """Return True if no part moves, and no part can be torn."""
+    """Return True if the parts can be overwritten in place: none of them moves, and each changed one is one sector."""
     if len(old) != len(new):
         return False
     return all(before == after or len(before) == len(after) == SECTOR for before, after in zip(old, new, strict=True))

@@ -48,7 +48,7 @@ SECTOR: Final = 512
 MARK: Final = 0xFF
 _HEAD: Final = Struct(">BIIQ")
 _INDEX: Final = itemgetter(1)
-"""Returns the index of an entry."""
+"""Key function that returns the index of a log entry."""
 _HEAD_CHECKSUM: Final = Struct(">I")
 _SEQUENCE: Final = slice(9, 17)
 HEAD_BYTES: Final = _HEAD.size + _HEAD_CHECKSUM.size

@@ -1,7 +1,8 @@
 """Rate limiting that spreads a sweep evenly over time, because the log and lookups need the same disk.
 
-A sweep must keep up with the units, so each unit adds to a *debt* of keys. The debt is paid off in small slices, spread
-over the time until the next unit is expected. The sweep's share of the disk thus follows the rate of changes.
+A sweep (see `runs.py`) must keep up with the checkpoints (*units*), so each unit adds to a *debt* of keys. The debt is
+paid off in small slices, spread over the time until the next unit is expected. The sweep's share of the disk thus
+follows the rate of changes.
 """
 
 from __future__ import annotations
@@ -11,17 +12,17 @@ from typing import Final
 from raftcluster.internal import limits
 
 MIN_KEYS_PER_SECOND: Final = 500.0
-"""Minimum sweep rate. At this rate, the largest generation takes an hour."""
+"""Minimum sweep rate. At this rate, sweeping the largest generation of runs takes an hour."""
 SLICE_INTERVAL: Final = 0.2
-"""Target interval between slices, in seconds. Slices are sized to match it, within their bounds."""
+"""Target interval between the slices of a sweep, in seconds. Slices are sized to match it, within their bounds."""
 SMALLEST_SLICE_DIVISOR: Final = 16
-"""Ratio of the largest slice to the smallest. Each slice has the overhead of some pages for LMDB itself."""
+"""Ratio of the largest slice size to the smallest. Tiny slices are wasteful, as each also writes LMDB's own pages."""
 MAX_DEBT_SLICES: Final = 8
-"""Debt, in maximum-size slices, above which new units wait for the sweep (backpressure)."""
+"""Backlog of keys to sweep, in maximum-size slices, above which new checkpoints wait (backpressure)."""
 
 
 class SweepPace:
-    """Decides when the next slice is due and how large it is. Times are monotonic seconds."""
+    """Decides when the next slice of a sweep is due and how large it is. Times are monotonic seconds."""
 
     def __init__(self, largest_slice: int, now: float) -> None:
         self._largest_slice = largest_slice
@@ -35,7 +36,7 @@ class SweepPace:
 
     @property
     def is_late(self) -> bool:
-        """Whether the sweep must catch up before the next unit is written."""
+        """Whether the sweep must catch up before the next checkpoint is written."""
         return self._debt > MAX_DEBT_SLICES * self._largest_slice
 
     @property
@@ -47,7 +48,7 @@ class SweepPace:
         return min(self._largest_slice, max(smallest, int(self._rate() * SLICE_INTERVAL)))
 
     def on_unit(self, keys: float, now: float) -> None:
-        """Record a unit, which adds `keys` keys to the debt."""
+        """Record a checkpoint, which adds `keys` keys to the sweep's backlog."""
         interval = min(now - self._last_unit_at, limits.QUIET_CHECKPOINT_SECONDS)
         # Use a moving average, so that one early checkpoint, such as for a backup, does not make the sweep rush.
         self._unit_interval = (self._unit_interval + interval) / 2
@@ -61,7 +62,7 @@ class SweepPace:
         self._debt = max(0.0, self._debt - keys)
 
     def on_no_slice(self, now: float) -> None:
-        """Record that no generation is due, or that the disk has no space for a slice."""
+        """Record that nothing was swept, because nothing was due or the disk is full. This clears the backlog."""
         self._debt = 0.0
         self.due_at = now + SLICE_INTERVAL
 

@@ -67,13 +67,16 @@ SCRATCH: Final = b"scratch"
 RETRY_SECONDS: Final = 0.1
 """Interval between write retries while the disk is full."""
 RENEWAL_SECONDS: Final = 2.0
-"""How long a unit waits for `renew` within the disk reserve. Bounded, because a stopping node no longer calls it."""
+"""How long a checkpoint on a nearly full disk waits for the tick thread to release old pages with `renew`.
+
+The wait is bounded, because a node that is stopping no longer calls `renew`.
+"""
 IDLE_SECONDS: Final = 300.0
 """Time without a burst after which a table is idle, and its runs are swept even if their generation is not full."""
 SAMPLE_INTERVAL: Final = 30.0
-"""Interval at which the bursts of a table with runs are sampled, to see whether they are still scattered."""
+"""Interval at which a table with runs is sampled, to check whether its changes are still scattered across its keys."""
 CLOSE_SECONDS: Final = 5.0
-"""Maximum time that `close` spends sweeping the runs of small tables. The next process sweeps the rest."""
+"""Time budget for sweeping the runs of small tables in `close`. Any remaining runs are left to the next process."""
 RECENT_ROWS: Final = 64
 """Maximum number of rows that a view caches."""
 RECENT_KEY_BYTES: Final = 16
@@ -187,9 +190,9 @@ class LmdbTableStore:
         return self._view.reached
 
     def log(self) -> int:
-        """Return how many frames of this node's log were durable at the newest unit or `record_log_end`.
+        """Return how many frames of this node's log were durable at the last checkpoint or `record_log_end`.
 
-        The result is 0 if that is unknown. A log with fewer frames has lost its end.
+        The result is 0 if that is unknown. If the log now has fewer frames, its end was lost.
         """
         state = self._state
         with state.env.reading() as transaction:
@@ -323,7 +326,10 @@ class LmdbTableStore:
                     return get_within(self._queue, pause)
 
     def _do_upkeep(self) -> float | None:
-        """Do one slice of each kind of upkeep that is due. Return the seconds until the next, or None if done."""
+        """Do one slice of each kind of upkeep that is due.
+
+        Return the seconds until the next slice is due, or None if no upkeep is left.
+        """
         due_times = []
         now = time.monotonic()
         if self._sweep_pace.is_late or now >= self._sweep_pace.due_at:
@@ -431,7 +437,10 @@ class LmdbTableStore:
         return True
 
     def _is_scattered(self, transaction: Transaction, table: str, handle: Database, changes: Changes) -> bool:
-        """Return True if a burst is scattered. Sampling costs reads, so a table with runs is only rechecked rarely."""
+        """Return True if `changes` are scattered across the table's keys.
+
+        Sampling costs reads, so for a table with runs a positive result is reused for `SAMPLE_INTERVAL`.
+        """
         now = time.monotonic()
         last_burst_at = self._last_burst_at.get(table, -math.inf)
         if table in self._state.generations and now - last_burst_at < SAMPLE_INTERVAL:
@@ -465,7 +474,10 @@ class LmdbTableStore:
         self._sweep_pace.on_no_slice(now)
 
     def _sweep_before_close(self) -> None:
-        """Sweep the small tables. A large one would not finish in time, and its next sweep would start over."""
+        """Sweep the runs of the small tables, for up to `CLOSE_SECONDS`.
+
+        The sweep of a large table would not finish in time, and would have to start over after the restart.
+        """
         until = time.monotonic() + CLOSE_SECONDS
         for table in [table for table in self._state.generations if not self._is_large(table)]:
             while table in self._state.generations and time.monotonic() < until:
@@ -528,7 +540,7 @@ class LmdbTableStore:
         return True
 
     def _replace(self, index: int, anchor: bytes, chunks: Iterable[Chunk]) -> bool:
-        """Replace the tables with a new file of these rows. Return False if the index would move backward."""
+        """Replace the tables with a new file that contains `chunks`. Return False if the index would move backward."""
         old = self._env
         with old.reading() as transaction:
             before = read_reached(transaction, self._meta)

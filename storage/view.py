@@ -28,7 +28,7 @@ ANCHOR: Final = b"anchor"
 PAGING_ROWS: Final = 100
 """Minimum row limit at which an open-ended scan of a large table is treated as one page of a longer read."""
 PAGING_TABLE_ROWS: Final = 100_000
-"""Number of rows at which a table counts as large for `PAGING_ROWS`."""
+"""Minimum number of rows in a table for its scans to be treated as pages of a longer read (see `PAGING_ROWS`)."""
 SAMPLE_ROWS: Final = 256
 """Number of rows sampled to estimate the size of a table."""
 ROW_WIRE_BYTES: Final = 5
@@ -42,11 +42,11 @@ class StoreState(NamedTuple):
     handles: Handles
     generations: Generations
     row: bytes | None
-    """The stored form of `generations`. A reader compares it to check that its transaction sees the same ones."""
+    """The stored form of `generations`. A reader uses it to check that its transaction sees the same generations."""
     filters: dict[str, BloomFilter]
     """The Bloom filter of each table that has one.
 
-    A filter contains all keys of its table and the table's runs, and may also contain those of the next unit.
+    A filter contains all keys of its table and the table's runs, and may also contain those of the next checkpoint.
     """
 
 
@@ -82,7 +82,7 @@ class View:
         self._paging: _Paging | None = None
         self.finders: dict[str, Finder] = {}
         self.recent: dict[tuple[str, bytes], bytes | None] = {}
-        """Cache of small rows. Each log entry reads the same few, and a view never changes."""
+        """Cache of small rows. Applying each log entry reads the same few rows, and a view's contents never change."""
         # For each table, a key range known to be empty: from the start of its last scan to the next key, or to None for
         # the end of the table. Each log entry scans several tables for expired rows, usually within such a gap.
         self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
@@ -93,7 +93,7 @@ class View:
         all.
         """
         self.reached = read_reached(transaction, handles[CHECKPOINT])
-        """The log index and the anchor of the newest unit that this view shows, or None if there is no unit."""
+        """The log index and the anchor of the newest checkpoint in this view, or None if there is no checkpoint."""
 
     def abort(self) -> None:
         self.recent.clear()
@@ -211,7 +211,7 @@ def take_rows(rows: Iterator[Row], most_bytes: int) -> list[Row]:
 
 
 def read_reached(transaction: Transaction, meta: Database) -> tuple[int, bytes] | None:
-    """Return the log index and the anchor from the database `checkpoint`, or None if no unit was written yet."""
+    """Return the log index and the anchor of the last checkpoint, or None if no checkpoint was written yet."""
     index = transaction.get(INDEX, None, meta)
     anchor = transaction.get(ANCHOR, None, meta)
     return None if index is None or anchor is None else (int.from_bytes(index), anchor)

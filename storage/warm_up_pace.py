@@ -18,7 +18,7 @@ BYTES_PER_SECOND: Final = 40_000_000
 IDLE_SECONDS: Final = 1.0
 """Time without log growth after which a node counts as idle."""
 IDLE_TIME_SHARE: Final = 5 / 6
-"""Share of the time that the warm-up may use on an idle node, where reads and bytes are not limited."""
+"""Fraction of the time that the warm-up may use on an idle node. The read and byte rates are then unlimited."""
 _BLOCK_BYTES: Final = 512
 
 

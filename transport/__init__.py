@@ -1,6 +1,6 @@
 """Authenticated connections between the members of one cluster.
 
-These rules hold for every connection:
+These rules hold for every connection between nodes:
 
 * It uses TLS 1.3, and the peer is identified by its certificate alone. The certificate must come from a trusted root
   and have the name `raftcluster://<cluster>/<generation>/<node>`. Its public key must be *pinned*, which means that the

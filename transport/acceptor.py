@@ -23,7 +23,10 @@ from raftcluster.transport.trust import PeerConnection, Trust
 _ADDRESSES: Final = 1_024
 """Maximum number of addresses that a `RateLimiter` tracks."""
 _UNAUTHENTICATED: Final = "unauthenticated"
-"""Name of the slot pool for peers without a certificate, kept separate so that they cannot use up members' slots."""
+"""Name of the connection slot pool for peers without a certificate.
+
+It is a separate pool, so that such peers cannot use up the slots of members.
+"""
 
 
 Handlers = Mapping[str, Callable[[Stream], None]]
@@ -132,7 +135,7 @@ class Acceptor:
                 stream.abort()
 
     def close(self) -> None:
-        """Abort all streams, including those that are still being accepted."""
+        """Abort all streams. A stream that is still being accepted is aborted once it gets its slot."""
         self._closed = True
         self.revalidate()
 
@@ -172,7 +175,7 @@ class Acceptor:
 
     @contextmanager
     def _hold_slot(self, stream: Stream, kind: str) -> Iterator[None]:
-        """Hold one of the slots of `kind` during the block. Raises `Refused` if none is free."""
+        """Hold one of the connection slots for `kind` during the block. Raises `Refused` if none is free."""
         with self._lock:
             if self._free_slots[kind] == 0:
                 raise Refused("busy", f"too many {kind} connections at once", remedy="try again later")

@@ -11,8 +11,7 @@ after the request's signature is verified.
 * A leaf has an empty subject and one subject alternative name (`SubjectId`), and works for both client and server
   authentication. It is valid for 90 days, so that no leaf outlives its root.
 
-These functions may be called from any thread. Each depends only on its arguments, and on the clock if `at` is not
-given.
+These functions keep no state, and may be called from any thread. Those that take `at` default to the current time.
 """
 
 from __future__ import annotations
@@ -46,7 +45,10 @@ BACKDATED: Final = datetime.timedelta(hours=1)
 
 ORGANISATION: Final = "raftcluster"
 MANIFEST_CONTEXT: Final = b"raftcluster-manifest-v1\0"
-"""Prefix for signing a manifest. A certificate starts with 0x30, so neither can be mistaken for the other."""
+"""Prefix that is prepended to a manifest before it is signed.
+
+A certificate starts with 0x30, so a signed manifest and a certificate cannot be mistaken for each other.
+"""
 
 _ROOT_NAME: Final = (NameOID.ORGANIZATION_NAME, NameOID.COMMON_NAME, NameOID.SERIAL_NUMBER)
 _PEM: Final = serialization.Encoding.PEM
@@ -139,7 +141,7 @@ def request_hash(request_pem: bytes) -> bytes:
 
 
 def request_fingerprint(request_pem: bytes) -> bytes:
-    """Return the pin of the certificate that will be issued for this request."""
+    """Return the pin (SHA-256 of the public key) of the certificate that will be issued for this request."""
     return key_fingerprint(_public_der(_require_p256(_parse_request(request_pem).public_key())))
 
 
@@ -300,7 +302,10 @@ def issue_leaf(
     uri: str,
     now: datetime.datetime,
 ) -> x509.Certificate:
-    """Return a node's certificate. Its subject is empty, so its alternative name is critical (RFC 5280, 4.2.1.6)."""
+    """Issue and return a node's certificate.
+
+    Its subject is empty, so its subject alternative name is marked as critical (RFC 5280, 4.2.1.6).
+    """
     return (
         _certificate_builder(x509.Name([]), root.subject, key, now, LEAF_DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

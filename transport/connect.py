@@ -1,6 +1,7 @@
 """Outgoing connections. A member presents its certificate, and a host that wants to join connects without one.
 
-The `origin` argument is always the host that the caller listens on. See `sockets.dial` for how it is used.
+The `origin` argument is the preferred source host, which is normally the host that the caller listens on. See
+`sockets.dial` for how it is used.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from raftcluster.transport.trust import PeerConnection, Trust
 
 
 class NoReverseLink(Exception):
-    """The peer runs a version that accepts a link only from a member with a greater id than its own."""
+    """The peer runs a version that only accepts a link if the dialing member has the greater node id."""
 
 
 def dial_member(

@@ -1,7 +1,8 @@
 """Message framing. A frame is a 4-byte big-endian length, followed by one msgpack value of that length.
 
-Until the peer is authenticated, a frame is limited to `HELLO_BYTES` and its containers to `HELLO_ITEMS` items. After
-that, the limit is `FRAME_BYTES`. An oversized frame is rejected on its header alone, before memory is allocated for it.
+On a new connection, a frame is limited to `HELLO_BYTES` and its containers to `HELLO_ITEMS` items. After
+`Decoder.lift_limits`, the limit is `FRAME_BYTES`. An oversized frame is rejected on its header alone, before memory is
+allocated for it.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ class Decoder:
         self._end = 0
 
     def lift_limits(self) -> None:
-        """Raise the frame size limit to `FRAME_BYTES`. Call this once the peer is authenticated."""
+        """Raise the frame size limit to `FRAME_BYTES`, and remove the limit on container lengths.
+
+        On an incoming connection, call this only once the peer is authenticated.
+        """
         self._limit = limits.FRAME_BYTES
         self._items = None
 

@@ -16,7 +16,10 @@ from raftcluster.transport.refusals import REASONS, Refused
 
 PROTOCOL: Final = 1
 PROTOCOL_OLDEST: Final = 1
-"""The oldest protocol version that this node speaks. Rolling upgrades need the previous release's version."""
+"""The oldest protocol version that this node supports.
+
+Rolling upgrades require support for the previous release's version.
+"""
 
 RAFT: Final = "raft"
 SNAPSHOT: Final = "snapshot"
@@ -27,7 +30,7 @@ MEMBERS: Final = (RAFT, SNAPSHOT, VERIFY, STATUS)
 """The core's connection kinds that require a member certificate. Extensions' kinds require one too."""
 KINDS: Final = (*MEMBERS, JOIN)
 REVERSE: Final = {"kind": JOIN, "link": True}
-"""Hello fields that request a link when the dialer has the smaller id.
+"""Hello fields that request a *reverse* link: one that is dialed by the node with the smaller id.
 
 A node that does not support such links would log a refusal if the kind were `RAFT`. With these fields, it responds with
 a `JOIN` stream instead, which is closed unused.
@@ -42,7 +45,7 @@ ROSTER: Final = "roster"
 _TEXT_CHARACTERS: Final = 500
 """Length to which a string from a peer is truncated before it goes into a log or an error."""
 NAME_THE_APP: Final = "on the command line, name a program's own classes and product with --app MODULE:NAME"
-"""Closing hint in the remedy for a product or schema mismatch."""
+"""Hint at the end of the remedy for a product or schema mismatch."""
 
 
 def hello(cluster_id: str, kind: str, about: Mapping[str, Any]) -> dict[str, Value]:
@@ -112,7 +115,7 @@ def check_hello(ours: Mapping[str, Any], theirs: Value, kinds: Collection[str]) 
 
 
 def differing_machines(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> list[Any]:
-    """Return the state machines whose schema mismatch prevents the nodes with these hellos from linking.
+    """Return the state machines whose schemas differ in a way that prevents a link, given the two nodes' hellos.
 
     A machine's `schema` may differ only while one node is still `migrating` to what the other has `migrated` to.
     `migrating` maps a machine to its upcoming schema, or to None if it is being removed. `migrated` is a list of
@@ -198,7 +201,10 @@ def _product_name(product: str) -> str:
 
 
 def _valid_products(hello: Mapping[str, Any]) -> set[str]:
-    """Return the product names that a hello declares valid. Its sender may know of a rename that its peer missed."""
+    """Return the product names that a hello lists as valid.
+
+    The sender of the hello may know about a rename of the product that its peer has missed.
+    """
     names = hello.get("products")
     return {each for each in names if isinstance(each, str)} if isinstance(names, list) else set()
 

@@ -42,7 +42,7 @@ def line_round_trip(kernel: sockets.RoundTrips, ping: float | None) -> float:
 class Link:
     """A link to one peer, which takes ownership of an authenticated connection.
 
-    Every method raises `OSError` or `RaftclusterError` when the link has failed.
+    `flush`, `receive` and `sweep` raise `OSError` or `RaftclusterError` when the link has failed.
     """
 
     def __init__(self, connection: PeerConnection) -> None:
@@ -51,13 +51,13 @@ class Link:
         self.since = time.monotonic()
         self.heard = self.since
         self.confirmed = 0.0
-        """When the last answered ping was sent. This proves that the peer was running after that time."""
+        """Monotonic time when the last answered ping was sent. The peer was still running after that time."""
         self.blocked = False
         """Whether the kernel's send buffer is full."""
         self.relink_asked = False
         """Whether the peer has sent a `RELINK` that the mesh has not handled yet."""
         self.pending = False
-        """Whether `receive` left messages in memory for its next call. epoll does not report those."""
+        """Whether `receive` left messages in memory for its next call. epoll does not report such messages."""
         self._stream = connection.stream
         self._socket = connection.stream.socket
         self._channel = connection.stream.channel
@@ -157,7 +157,10 @@ class Link:
             self._ping(now)
 
     def probe(self, since: float) -> bool:
-        """Return True if the peer has answered a ping sent at or after `since`. Send a ping if none was sent since."""
+        """Return True if the peer has answered a ping that was sent at or after the time `since`.
+
+        If no such ping was sent yet, send one.
+        """
         if self._pinged_at < since:
             self._ping(since)
         return self.confirmed >= since

@@ -25,7 +25,7 @@ from raftcluster.transport.sockets import Socket
 _NO_DESCRIPTORS_SECONDS: Final = 0.2
 """How long to pause accepting when the process is out of file descriptors."""
 _IDLE_SECONDS: Final = 5.0
-"""Poll timeout. A step ends after this time even without a connection, to show that the thread is alive."""
+"""Poll timeout of the accept thread, so that it reports to its supervisor even if no connection arrives."""
 
 
 class Listener:

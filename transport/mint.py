@@ -35,28 +35,29 @@ _PR_SET_DUMPABLE: Final = 4
 
 GENTLE_SECONDS: Final = 10.0
 MINT_SECONDS: Final = 60.0
-"""Timeout for a child that runs at normal priority.
+"""Timeout for a child process that runs at normal priority.
 
-The child needs less than a second of CPU time, but at low priority it may get none on a busy host. After
-`GENTLE_SECONDS`, it is therefore retried at normal priority.
+The child needs less than a second of CPU time, but at low priority it may get none on a busy host. A low-priority child
+is therefore killed after `GENTLE_SECONDS`, and retried at normal priority.
 """
 PROMPT: Final = "from raftcluster.transport import mint; mint.run()"
 CHILD: Final = f"import os; os.nice(5); {PROMPT}"
-"""The low-priority child's program. It lowers its priority before the slow imports, so that the node stays responsive.
+"""Python source for the low-priority child process.
 
-With a niceness of 10, it would take seconds on a host whose CPUs are all busy.
+It lowers its priority before the slow imports, so that the node stays responsive. With a niceness of 10, it would take
+seconds on a host whose CPUs are all busy.
 """
 TRIAL: Final = "from raftcluster.transport import mint; print(mint.__name__)"
 
 _working: Final[set[str]] = set()
-"""The interpreters that have passed the trial."""
+"""Paths of the interpreters that have passed `check_interpreter`."""
 
 
 def check_interpreter() -> None:
-    """Raise `Refusal` if the child cannot run, which would otherwise go unnoticed until certificates are due.
+    """Raise `Refusal` if the child process that signs certificates cannot run.
 
-    A trial run takes 0.15 s of CPU time, and a successful one is not repeated in this process. May be called from any
-    thread except the tick thread.
+    Without this check, the problem would go unnoticed until certificates are due. A trial run takes 0.15 s of CPU time,
+    and a successful one is not repeated in this process. May be called from any thread except the tick thread.
     """
     executable = interpreter.executable()
     if executable not in _working:

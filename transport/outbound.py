@@ -16,7 +16,7 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.sockets import Socket
 
 _SLICE_SECONDS: Final = 0.5
-"""Interval at which `send` calls `waits` while the server is not reading."""
+"""Interval at which `send` calls its `waits` callback while the server is not reading."""
 _MOST_READS: Final = 16
 """Maximum number of reads in one call to `ended`, because a server may send endlessly."""
 

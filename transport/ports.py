@@ -126,7 +126,7 @@ class LinkInfo:
     queued: int
     """Number of bytes accepted by `send` but not yet handed to the kernel."""
     hello: Mapping[str, Value]
-    """What the peer says about itself, such as its product and schema. Its identity is never taken from here."""
+    """The peer's description of itself, such as its product and schema. It is never used to identify the peer."""
     distance: float | None = None
     """Minimum round-trip time over the last few minutes in seconds, as measured by the kernel, or None."""
     line_round_trip: float = 0.0
@@ -211,7 +211,7 @@ class Links(Protocol):
         """
 
     def flush(self) -> None:
-        """Write as much of the queued messages as the kernel accepts without blocking."""
+        """Write as much queued data as the kernel accepts without blocking."""
 
     def drop(self, peer: str, reason: str) -> None:
         """Close the link to `peer` because of an invalid message. `Down` follows, then possibly a new link."""

@@ -29,7 +29,10 @@ from raftcluster.transport.sockets import Socket
 from raftcluster.transport.trust import PeerConnection
 
 _STABLE_SECONDS: Final = 1.0
-"""Minimum lifetime of a stable link. A shorter one counts as a failed dial, so that it is reopened with backoff."""
+"""Minimum lifetime of a link that counts as stable.
+
+A link that closes sooner is treated like a failed dial, and is reopened with backoff.
+"""
 
 
 class Reconnector(Background):

@@ -44,7 +44,7 @@ REASONS: Final = {
 """Maps each reason to its meaning, for documentation and logs. The reasons are part of the wire protocol."""
 
 _MOST_REMEMBERED: Final = 1_024
-"""Maximum number of (reason, peer) pairs that the log tracks, since unauthenticated peers can create new ones."""
+"""Maximum number of (reason, peer) pairs that `RefusalLog` tracks. Unauthenticated peers could create any number."""
 
 
 class Refused(LinkRefused):

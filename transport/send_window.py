@@ -31,7 +31,7 @@ class _Sample(NamedTuple):
 
 
 class SendWindow:
-    """Decides how much one connection may write."""
+    """The send window of one stream, which determines how many bytes it may write next."""
 
     def __init__(self) -> None:
         self._written = 0

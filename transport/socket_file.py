@@ -21,7 +21,7 @@ log = logging.getLogger("raftcluster.service")
 
 
 class _FileId(NamedTuple):
-    """The identity of a file. While a socket is open, no other file can reuse its id or that of its folder."""
+    """The identity of a file. While a socket is open, no other file can reuse the id of its file or of its folder."""
 
     device: int
     inode: int
@@ -93,7 +93,11 @@ class SocketFile:
                 os.unlink(self._absolute)
 
     def _check_folder(self) -> None:
-        """Raise `OSError` unless a new socket belongs in the folder that the path now leads to."""
+        """Raise `OSError` if the socket must not be recreated at its path.
+
+        That is the case if its folder is missing, if the folder was replaced and `keeps_folder` is set, or if a
+        relative path now leads elsewhere because the working directory has changed.
+        """
         folder = _file_id(os.path.dirname(self._absolute))
         if folder is None:  # Do not create it, because its owner and mode control who may connect.
             raise OSError(errno.ENOENT, "its folder does not exist")

@@ -28,7 +28,10 @@ BACKLOG: Final = 128
 NO_SIGNAL: Final = int(socket.MSG_NOSIGNAL)
 """Send flag that suppresses SIGPIPE when the peer is gone."""
 _BIND_ADDRESS_NO_PORT: Final = 24
-"""The ip(7) option that lets `connect` choose the port, as for an unbound socket. Python 3.11 has no name for it."""
+"""Linux's IP_BIND_ADDRESS_NO_PORT option (ip(7)), for which Python 3.11 has no constant.
+
+It leaves the choice of the source port to `connect`, as for an unbound socket.
+"""
 _LISTENING: Final = "0A"
 _ROUND_TRIPS: Final = Struct("=68xI76xI")
 """Extracts `tcpi_rtt` and `tcpi_min_rtt`, in microseconds, from Linux's `struct tcp_info`."""
@@ -53,7 +56,10 @@ _MEMBER_OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
 )
 _EXTERNAL_OPTIONS: Final = _keepalive(20, 5, 4)
-"""Options for a server outside the cluster. They set no timeout for sent data, so it may stop reading for a while."""
+"""Socket options for connections to servers outside the cluster.
+
+They set no timeout for unacknowledged data, so a server may stop reading for a while.
+"""
 
 
 def listen(address: Address, option: str = "--listen") -> Socket:
@@ -123,8 +129,8 @@ def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None],
     The name is resolved on each call, and each of its addresses gets a share of the time until `deadline`, a monotonic
     time. `on_socket` receives each socket before it connects, so that another thread can `abort` it.
 
-    `origin` is the host that this node listens on. It is used as the source address, since firewalls know the node by
-    that address. If that fails, the kernel chooses the source address.
+    `origin` is the host that this node listens on or advertises. It is used as the source address, since firewalls know
+    the node by that address. If that fails, the kernel chooses the source address.
     """
     return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER_OPTIONS, origin)
 
@@ -396,7 +402,10 @@ def is_listened_at(path: str) -> bool:
 
 
 def remove_dead_socket(path: str) -> None:
-    """Remove a stale socket file left by a dead process. Raises `EADDRINUSE` if a process is listening on it."""
+    """Remove a stale socket file left by a dead process.
+
+    Raises `OSError` (EADDRINUSE) if a process is listening on it.
+    """
     if is_listened_at(path):
         raise OSError(errno.EADDRINUSE, "another process answers there")
     if is_socket(Path(path)):

@@ -1,8 +1,9 @@
 """TLS 1.3 with mutual authentication. This is the only module that imports `ssl`.
 
-TLS runs over memory buffers (`ssl.MemoryBIO`), never over the socket itself. As a result, a partial write never has to
-be retried with the same buffer, and no plaintext stays pending inside TLS while the socket is quiet. Also, one system
-call moves up to 256 KiB instead of one record, and the same `Channel` serves both blocking streams and polled links.
+Between nodes, TLS runs over memory buffers (`ssl.MemoryBIO`) rather than over the socket itself. As a result, a partial
+write never has to be retried with the same buffer, and no plaintext stays pending inside TLS while the socket is quiet.
+Also, one system call moves up to 256 KiB instead of one record, and the same `Channel` serves both blocking streams and
+polled links.
 
 The TLS contexts of `Credentials` follow these rules:
 
@@ -17,6 +18,8 @@ The TLS contexts of `Credentials` follow these rules:
 
 A TLS 1.3 client finishes its handshake before the server has verified the client's certificate. Only the server's
 hello, read through the channel, proves that the certificate was accepted.
+
+This module also sets up TLS for the web server and for connections to external servers. Both allow TLS 1.2.
 """
 
 from __future__ import annotations
@@ -192,7 +195,7 @@ def temporary_web_context(identity: Identity) -> ssl.SSLContext:
 Context = ssl.SSLContext
 
 WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-"""The errors that a non-blocking read raises when no data is available."""
+"""The errors that a non-blocking socket raises when a read or write would block."""
 
 
 def connect_external(

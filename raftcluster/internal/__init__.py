@@ -4,6 +4,6 @@
 threads and tasks, and `former_names` the import paths of earlier releases. `threads` runs a call on another thread,
 `fan_out` queries all members with a deadline, and `duty_cycle` throttles background work.
 
-Nothing here imports another package of the library. Anything that only one feature needs, such as its messages, belongs
-in that feature's package.
+From the rest of the library, these helpers depend only on `codec`, `errors`, `machine` and `status`. Anything that only
+one feature needs, such as its messages, belongs in that feature's package.
 """

@@ -1,4 +1,7 @@
-"""Parsing and validation of public API arguments: converted if their meaning is clear, otherwise rejected by name."""
+"""Parsing and validation of the public API's arguments.
+
+An argument is converted if its meaning is clear. Otherwise it is rejected with an error that names the parameter.
+"""
 
 from __future__ import annotations
 
@@ -160,7 +163,7 @@ def to_networks(given: str) -> list[str]:
 
 
 def to_seconds(given: str, name: str) -> float:
-    """Convert a duration such as "90", "5m", "1h30m" or "2 days" to seconds, as an int if they are whole.
+    """Convert a duration such as "90", "5m", "1h30m" or "2 days" to seconds. A whole number is returned as an int.
 
     `name` is the parameter's name, for the error message.
     """
@@ -174,14 +177,15 @@ def to_seconds(given: str, name: str) -> float:
 
 
 def to_switch(text: str, otherwise: Any = None) -> Any:
-    """Return True for a word such as "yes", "on" or "1", False for their opposites, and `otherwise` for the rest."""
+    """Parse a word such as "yes", "off" or "1" as a boolean. Return `otherwise` if it is not recognized."""
     return _SWITCHES.get(text.strip().lower(), otherwise)
 
 
 def to_count(given: object, name: str) -> int:
-    """Convert the parameter `name`, a limit or a position in a list of changes, to an integer that a table accepts.
+    """Convert `given`, a limit or a position in a list of changes, to an integer that a table accepts.
 
-    The value is clamped to the range from 0 to `_LARGEST_COUNT`. Raises `Rejected` if it is not a number.
+    The value is clamped to the range from 0 to `_LARGEST_COUNT`. Raises `Rejected`, naming the parameter `name`, if it
+    is not a number.
     """
     if not isinstance(given, _NUMBERS) or (isinstance(given, float) and math.isnan(given)):
         raise invalid(name, given, "give a whole number")

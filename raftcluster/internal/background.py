@@ -60,7 +60,10 @@ class Background(ABC):
                 self._thread = thread
 
     def wake(self) -> None:
-        """Cut short the pause between two steps. Never blocks, and does not shorten the backoff after a defect."""
+        """Cut short the pause between two steps. Never blocks.
+
+        This does not shorten the backoff after an unexpected exception.
+        """
         self._wake.set()
 
     def join(self, seconds: float | None = None) -> None:
@@ -111,7 +114,11 @@ class Background(ABC):
 
 
 class BackgroundTask(Background):
-    """Background work whose step is a function. A function that returns None is retried until it succeeds once."""
+    """A `Background` whose step is a plain function.
+
+    The function returns the seconds until its next call, or None when it is done. It is retried if it raises, so one
+    that always returns None runs until its first success.
+    """
 
     def __init__(self, name: str, step: Callable[[], float | None], *, close_seconds: float | None = None) -> None:
         super().__init__(name, close_seconds=close_seconds)

@@ -21,7 +21,10 @@ T = TypeVar("T")
 HOST_FAULTS: Final = (StorageRefusal, MemoryError)
 """Errors that occur on one host but not on the others, and therefore must never determine a result."""
 STORED_REFUSAL: Final = "a callback on the tick thread must not wait"
-"""Rejection message for a command that tries to wait. Released nodes store it too, so it must never change."""
+"""Rejection message for a command that tries to wait.
+
+It is stored in replicated state, by released versions too, so it must never change.
+"""
 
 
 class Confinement:
@@ -52,7 +55,10 @@ _thread: Final = _Thread()
 
 
 def run_read(read: Callable[..., T], *arguments: Any) -> T:
-    """Call `read(*arguments)` confined, and return its result. A host fault is raised even if `read` caught it."""
+    """Call `read(*arguments)` within a `Confinement`, and return its result.
+
+    One of the `HOST_FAULTS` in a table access is raised even if `read` caught it.
+    """
     if _thread.confinement is not None:  # Nested in a command or another read, which handles any fault.
         return read(*arguments)
     confinement = Confinement(is_read=True)
@@ -65,14 +71,14 @@ def run_read(read: Callable[..., T], *arguments: Any) -> T:
 
 
 def note_fault(fault: StorageRefusal | MemoryError) -> None:
-    """Record a fault of this host, if confined code is running on this thread."""
+    """Record a storage or memory error, if state machine code is running on this thread."""
     confinement = _thread.confinement
     if confinement is not None and confinement.fault is None:
         confinement.fault = fault
 
 
 def refuse_waiting(stored_remedy: str = "use submit") -> None:
-    """Raise `Rejected` if confined code is running on this thread. Call this before waiting for any node.
+    """Raise `Rejected` if state machine code is running on this thread. Call this before waiting for any node.
 
     A command's rejection is stored, so `stored_remedy` must match what released nodes give for the same call. The
     command's caller receives `waiting_refused` instead.

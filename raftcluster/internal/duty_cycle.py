@@ -26,7 +26,7 @@ class DutyCycle:
     """A time budget shared by several threads. Thread-safe, but it sleeps, so never use it on the tick thread."""
 
     def __init__(self, share: float, clock: Callable[[], float]) -> None:
-        """Aim to keep all steps combined to `share` of the time. `clock` measures the cost of a step."""
+        """Create a budget that aims to limit all steps together to `share` of the time. `clock` measures their cost."""
         self._share = share
         self._clock = clock
         self._lock = threading.Lock()

@@ -18,7 +18,10 @@ from raftcluster.machine import ReadTables
 
 
 class FeatureTable:
-    """The features of a state machine, each with the additions that it allows. A released feature never changes."""
+    """The features of a state machine, each with the *additions* that it enables, such as new commands.
+
+    A feature must never change once it is released.
+    """
 
     def __init__(self, additions: Mapping[str, Sequence[str]], by_default: Sequence[str] = ()) -> None:
         """Declare the features.
@@ -94,16 +97,22 @@ class FeatureGate:
         return self._cluster is None or feature in enabled_features(self._cluster)
 
     def is_hidden(self, category: str, name: Value) -> bool:
-        """Return True for an addition whose feature is not enabled."""
+        """Return True if `name` in `category` belongs to a feature that is not enabled."""
         feature = self._feature_of.get(f"{category} {name}") if type(name) is str else None
         return feature is not None and not self.is_enabled(feature)
 
     def visible(self, category: str, names: Iterable[str]) -> list[str]:
-        """Return `names` without the hidden ones: the names to accept, and to list in a rejection."""
+        """Return `names` without those that belong to a feature that is not enabled.
+
+        These are the names that a state machine may accept, and may list in a rejection.
+        """
         return [name for name in names if not self.is_hidden(category, name)]
 
     def command(self, machine: str, command: Value) -> Value:
-        """Return `command`, or None if its verb is hidden. The machine rejects None like any unknown command."""
+        """Return `command`, or None if its verb belongs to a feature that is not enabled.
+
+        The state machine rejects None like any unknown command.
+        """
         is_hidden = isinstance(command, list) and command and self.is_hidden(f"{machine} command", command[0])
         return None if is_hidden else command
 

@@ -35,7 +35,7 @@ _listeners: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictio
 _process = os.getpid()
 """The pid of the process that the descriptors, paths and listeners belong to."""
 _releasing_process = _process
-"""Set to a child's pid as soon as it starts releasing what it inherited."""
+"""The pid of the last process that started to release its inherited descriptors."""
 _locks: Final[dict[int, threading.RLock]] = {}
 """One lock per process, because an inherited lock may be held by a thread that does not exist in the child."""
 

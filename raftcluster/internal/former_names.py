@@ -38,7 +38,7 @@ FORMER: Final = {
 A former package only needs an entry if it defined names of its own. The entry must come before those of its modules.
 """
 _PRESENT_PACKAGES: Final = ("raftcluster.server",)
-"""Packages that lost a module but still exist. Importing one of them loads nothing else."""
+"""Packages that still exist although one of their modules has moved. Importing one of them loads nothing else."""
 
 
 class _StandIn(ModuleType):

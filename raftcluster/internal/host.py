@@ -71,15 +71,22 @@ class PinnedCommand(NamedTuple):
 
 
 class Outage(NamedTuple):
-    """A period during which a node hears from no leader that can commit, or is far behind that leader.
+    """A period during which a node cannot get commands committed.
 
-    The node keeps the same object until the outage ends, or until a majority is lost or regained.
+    The node hears from no leader that can commit, is far behind that leader, or refuses changes because its cluster was
+    recovered elsewhere. It may replace this object during the outage, for example when a majority is lost or regained.
     """
 
     since: float
-    """The `time.monotonic` value when a leader was last heard from, or when a majority was regained."""
+    """Start of the outage, as a `time.monotonic` value.
+
+    This is when a committing leader was last heard from, when a majority was regained, or when the node began to lag.
+    """
     can_elect: bool
-    """True if the node has links to a majority of the voters, so that an election would end the outage."""
+    """True if an election could end the outage, because the node has links to a majority of the voters.
+
+    False if the node is lagging or refuses changes, regardless of its links.
+    """
 
 
 class Host(Protocol):

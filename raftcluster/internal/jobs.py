@@ -26,14 +26,14 @@ HANG_SECONDS: Final = 30.0
 PROBE_SECONDS: Final = 1.0
 """Interval between the probes of a failing job."""
 QUIET_SECONDS: Final = 60.0
-"""Time without another failure after which a probe that never reproduced the failure counts as a success.
+"""Time after a job's last failure at which a successful probe clears the alarm, if no probe reproduced the failure.
 
 Such a probe may be blind to the fault, and must not mask it while real attempts keep failing.
 """
 
 
 class JobFailed(Exception):
-    """Raised by a probe that knows the cause of a failure. The alarm quotes its text."""
+    """Raised by a job's probe when it knows the cause of a failure. The alarm quotes the exception's message."""
 
 
 class Jobs:
@@ -192,7 +192,7 @@ class Job:
             self.note_success()
 
     def close(self) -> None:
-        """Clear the alarm permanently, because the node no longer has this job."""
+        """Stop monitoring this job, which also clears its alarm."""
         self._jobs.remove(self)
 
     def _keeps_failing(self) -> bool:

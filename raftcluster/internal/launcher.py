@@ -18,7 +18,7 @@ from raftcluster.status import StepAction
 DIRECTORY: Final = "/var/lib/raftcluster"
 """The data directory of the service, and the default for a command without -C."""
 LOG: Final = "/var/log/raftcluster.log"
-"""Output file of a node that a push started on a host without systemd."""
+"""Output file of a node that `raftcluster push` started on a host without systemd."""
 UNIT: Final = "raftcluster.service"
 SOME_APP: Final = "MODULE:NAME"
 """Placeholder for the value of --app where it is needed but unknown."""
@@ -132,7 +132,10 @@ def lock_holder(directory: Path) -> int | None:
 
 
 def is_installed_for(directory: str | os.PathLike[str]) -> bool:
-    """Return True if `directory` is the data directory of this host's installation: the default, or a push's."""
+    """Return True if `directory` is the data directory of this host's installation.
+
+    That is the directory that `raftcluster push` recorded, or else the default.
+    """
     own = DIRECTORY
     with suppress(OSError, ValueError):
         own = (_push_prefix() / "directory").read_text().strip()
@@ -162,13 +165,13 @@ def _has_service(directory: str) -> bool:
 
 
 def _supervise_script(directory: str) -> str:
-    """Return the script that a push installed to run the node in this directory, or "" if there is none."""
+    """Return the script that `raftcluster push` installed to run the node in this directory, or "" if there is none."""
     script = _push_prefix() / "supervise"
     return shlex.quote(str(script)) if is_installed_for(directory) and exists(script) else ""
 
 
 def _push_prefix() -> Path:
-    """Return the installation prefix, assuming that a push installed this program in PREFIX/releases/ID/venv."""
+    """Return the installation prefix, assuming that `raftcluster push` installed this in PREFIX/releases/ID/venv."""
     return Path(sys.prefix).parent.parent.parent
 
 

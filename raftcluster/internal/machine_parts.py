@@ -36,7 +36,10 @@ def milliseconds(seconds: float) -> int:
 
 
 def is_name(name: Value, most: int) -> bool:
-    """Return True if `name` has at most `most` letters, digits and `_ . / @ -`, and starts with a letter or digit."""
+    """Return True if `name` is a valid name of at most `most` characters.
+
+    It may contain ASCII letters, digits and `_ . / @ -`, and must start with a letter or digit.
+    """
     return type(name) is str and len(name) <= most and _NAME.fullmatch(name) is not None
 
 
@@ -57,13 +60,13 @@ def check_row(fields: Iterable[object], *types: type) -> None:
 
 
 def check_counter(name: bytes, value: bytes, *known: bytes) -> None:
-    """Raise `ValueError` unless this is a row of `state` with one of the `known` counters."""
+    """Raise `ValueError` unless `name` is one of the `known` counters, and `value` is an encoded number."""
     if name not in known or len(value) != NUMBER.size:
         raise ValueError("there is no such counter")
 
 
 def check_marker(value: bytes) -> None:
-    """Raise `ValueError` unless the row consists of its key alone."""
+    """Raise `ValueError` unless `value` is empty, as it must be in a row that only consists of its key."""
     if value:
         raise ValueError("the row has a value")
 

@@ -9,7 +9,7 @@ from typing import Final
 from raftcluster.internal.request_ids import upcoming_id
 
 RECENT_REQUESTS: Final = 8_192
-"""Number of request ids remembered. A worker retries a call as soon as the node responds again."""
+"""Number of request ids remembered. That is enough because a worker retries as soon as the node responds again."""
 WORKER_COUNT_LIMIT: Final = 2**40
 """Exclusive upper bound on a count that a worker reports, so that sums of counts fit in 64 bits."""
 

@@ -33,7 +33,10 @@ _warnings: Final = QuietLog(logging.getLogger("raftcluster.once"))
 
 
 class _Ids:
-    """The id sequence of one block. A task or a fork inherits this object, but cannot draw from it after the block."""
+    """The sequence of request ids for one `with` block, such as a `once` block.
+
+    A task inherits this object, but gets no ids from it after the block has ended. A forked process gets none at all.
+    """
 
     def __init__(self, id_at: Callable[[int], bytes], *, is_of_program: bool = False) -> None:
         self.is_open = True
@@ -115,7 +118,10 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
 
 
 def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
-    """Derive a block's ids from `ident`, the single id of the call `name`. The first command gets `ident` itself."""
+    """Return a context manager that derives the request ids of its commands from `ident`.
+
+    `ident` is the one request id of the call `name`. The first command gets `ident` itself.
+    """
     return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
 
 
@@ -132,7 +138,10 @@ def run_repetition(first_index: int | None, work: Callable[[], T]) -> T:
 
 
 def _derive(first: bytes, name: str, number: int) -> bytes:
-    """Return the `number`-th id. `name` keeps the ids within a call distinct from those of the enclosing block."""
+    """Derive the `number`-th request id from `first`.
+
+    `name` keeps the ids within a call distinct from those of the enclosing block.
+    """
     if number == 1:
         return first
     return blake2b(first + name.encode(), digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
@@ -203,7 +212,7 @@ def outside_once() -> AbstractContextManager[None]:
 
 
 class RepeatedIds:
-    """Gives the commands of each `attempt` the same request ids, so that one with an unknown outcome is applied once.
+    """Gives the commands of every `attempt` the same request ids, so that retrying an unknown outcome is safe.
 
     Inside `once`, these are the block's next ids, just as they would be without retries.
     """

@@ -20,11 +20,14 @@ Four heartbeats per round trip let TCP detect a loss early, and still fit in the
 ANSWER: Final = 1.5
 """Round trips within which an answer arrives over a link, unless a packet was lost."""
 SILENCE: Final = 5.0
-"""Round trips for which packet loss can keep a live peer silent."""
+"""Number of round trips for which packet loss can make a live peer appear silent."""
 FAILURE: Final = 8.0
 """Round trips of silence after which a peer counts as failed."""
 NEW_STREAM: Final = 10.0
-"""Round trips allowed for a query on a new stream: four for TCP, TLS, the hellos and the query, the rest for loss."""
+"""Number of round trips allowed for a query on a new stream.
+
+TCP, TLS, the hellos and the query take four. The others allow for packet loss.
+"""
 
 LONGEST_SECONDS: Final = 0.5
 """Cap on the round-trip time used for scaling. Beyond it, checks on a follower could hardly meet their deadline."""

@@ -39,15 +39,21 @@ _CONDITIONS: Final[dict[ConditionCode, str]] = {
 
 
 class Condition(NamedTuple):
-    """Something that the operator can find out or decide, but this host cannot."""
+    """A condition for a piece of advice, which the operator can check or decide but this host cannot."""
 
     code: ConditionCode
     host: str = ""
     """The host that the condition is about, if any."""
     asked: str = ""
-    """The host that gives the advice, if the text needs to name it. Other members show the text in their alarms too."""
+    """The host that gives the advice, if the text needs to name it.
+
+    "This host" would be ambiguous, because other members show the text in their alarms too.
+    """
     members: Sequence[str] = ()
-    """The members that `host` knows, if the condition needs them. A stopped host shows them nowhere else."""
+    """The members that `host` knows, if the condition refers to them.
+
+    While a host is stopped, this is the only place where they are shown.
+    """
     summary: str = ""
     """If given, replaces the names of the `members` in the text."""
 
@@ -69,15 +75,15 @@ class HostCommand(NamedTuple):
     host: str
     action: StepAction
     text: str
-    """What to do, in words. If there is a `line`, this is a remark on it, or empty."""
+    """A description of the action. If `line` is set, this is an optional remark on that command instead."""
     line: str = ""
-    """The shell command that does it on that host, or empty if none is known."""
+    """The shell command that performs the action on `host`, or empty if none is known."""
     usual_line: str = ""
     """The shell command for a host with the systemd service and the default data directory."""
 
 
 class Loss(NamedTuple):
-    """Data that an alternative loses permanently."""
+    """Data that is permanently lost if the operator chooses an `Alternative`."""
 
     hosts: Sequence[str]
     """The only hosts that have the data that would be lost."""
@@ -118,16 +124,22 @@ class Step:
     cause: str
     """One sentence that describes what is wrong."""
     host: str
-    """The host that the first of the `alternatives` needs."""
+    """The host that the first of the `alternatives` depends on."""
     alternatives: Sequence[Alternative]
     """The possible courses of action, most likely first."""
     if_gone: Step | None = None
     """The step to take instead if `host` or its data is permanently lost."""
     stand_in: Alternative | None = None
-    """The alternative in which another host replaces a lost `host`. It avoids repeating the advice for each host."""
+    """The alternative in which another host takes the place of `host`, if `host` is lost.
+
+    It avoids repeating the same advice for each host.
+    """
 
     def all_alternatives(self) -> list[Alternative]:
-        """Return the alternatives of this step and of its last resort. Those that lose nothing come first."""
+        """Return this step's alternatives, and those that apply if its hosts are permanently lost.
+
+        Alternatives that lose no data come first.
+        """
         alternatives = list(self.alternatives)
         hosts, last_resort = self._last_resort()
         later = [] if last_resort is None else last_resort.all_alternatives()
@@ -155,7 +167,10 @@ class Step:
         )
 
     def to_remedy(self) -> str:
-        """Format the likeliest alternative, any network advice and the last resort as an alarm's or error's remedy."""
+        """Format the step as the remedy of an alarm or error.
+
+        The text has the most likely alternative, any advice about the network, and what to do if the hosts are lost.
+        """
         likeliest = self.alternatives[0]
         remedy = describe_commands(likeliest.commands)
         if likeliest.conditions:

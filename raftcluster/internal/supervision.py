@@ -22,13 +22,13 @@ from typing import Final
 from raftcluster.internal.jobs import Jobs
 
 FIRST_RETRY_SECONDS: Final = 1.0
-"""Initial backoff after a defect. It doubles while the defect recurs."""
+"""Initial backoff after an unexpected exception. It doubles while the exception recurs."""
 LONGEST_RETRY_SECONDS: Final = 30.0
-"""Maximum backoff after a defect."""
+"""Maximum backoff after an unexpected exception."""
 STEADY_SECONDS: Final = 10.0
-"""How long a part must work again before its alarm clears.
+"""How long a failed thread must work again before its alarm clears.
 
-This ensures that a single defect is announced, and that a recurring one is announced only once.
+This ensures that a single failure is announced, and that a recurring one is announced only once.
 """
 REFUSAL_SECONDS: Final = 60.0
 """How long the alarm about refused workers lasts after the last refusal."""
@@ -61,12 +61,15 @@ class Supervision:
 
     @staticmethod
     def current() -> Supervision:
-        """Return the supervision that currently adopts new parts. Code that constructs parts later must keep it."""
+        """Return the supervision of the enclosing `adopting` block, or a new one if there is no such block.
+
+        Code that creates threads later, outside that block, must keep the result.
+        """
         return _current.get() or Supervision()
 
     @contextmanager
     def adopting(self) -> Iterator[None]:
-        """Supervise the parts that this thread constructs within the block."""
+        """Attach every `SupervisedPart` that this thread creates within the block to this supervision."""
         token = _current.set(self)
         try:
             yield
@@ -97,7 +100,7 @@ class Supervision:
 
 
 class SupervisedPart:
-    """The health of one part that has a thread. That thread reports to it, and any thread may read `trouble`."""
+    """The health of one supervised thread. That thread reports to this object, and any thread may read `trouble`."""
 
     def __init__(self, thread_name: str) -> None:
         self.name = thread_name

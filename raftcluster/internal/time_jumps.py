@@ -1,7 +1,7 @@
-"""Handling of large differences between a wall clock and cluster time, which one host's clock cannot settle.
+"""Handling of large differences between a host's wall clock and cluster time.
 
-The clock may be wrong, or the cluster may really have been off for that long. Only a second host or the operator can
-tell. A single clock is therefore trusted only up to a limit, unless the cluster has a single member and no
+The clock may be wrong, or the cluster may really have been switched off for that long. Only a second host or the
+operator can tell. A single clock is therefore trusted only up to a limit, unless the cluster has a single member and no
 irreplaceable data to lose.
 """
 
@@ -18,9 +18,12 @@ from raftcluster.machine import ReadTables, StateMachine, Tables
 
 DAY_MS: Final = 86_400_000
 LARGE_JUMP_MS: Final = DAY_MS // 2
-"""Largest difference that is never doubted. A larger one raises an alarm for as long as it lasts."""
+"""Largest difference between a wall clock and cluster time that is always accepted.
+
+A larger one raises an alarm for as long as it lasts.
+"""
 BELIEVED_MS: Final = 3 * DAY_MS
-"""Maximum amount by which one host's clock moves cluster time when that clock is doubted. It covers a weekend."""
+"""Maximum amount by which a single, unconfirmed clock may advance cluster time. It is long enough for a weekend."""
 
 
 def is_large(difference_ms: float) -> bool:

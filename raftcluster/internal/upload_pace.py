@@ -1,8 +1,8 @@
 """Sizes the commands that carry a large document through the log, so that they do not delay other commands much.
 
-An upload sends one command per step, and waits until it has reached all linked members except observers and frozen
-ones. The fastest step so far gives the fixed cost of distance and disks. Any time that a step takes beyond that is the
-time for which its bytes saturated a network path.
+An upload sends one command per step, and waits until it has reached all linked members except observers and
+unresponsive (*frozen*) ones. The fastest step so far gives the fixed cost of network latency and disks. Any time that a
+step takes beyond that is the time for which its bytes saturated a network path.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Final
 from raftcluster.internal.limits import KIB, PING_SECONDS
 
 BUSY_SECONDS: Final = 0.15
-"""Target time for which one step saturates the network path."""
+"""Target time for which one step of an upload saturates the network path."""
 LEAST_STEP_BYTES: Final = 8 * KIB
-"""Initial and minimum step size."""
+"""Initial and minimum number of bytes in one step of an upload."""
 PEERS_SECONDS: Final = 1.0
-"""Maximum time that a step waits for the members that its commit did not need."""
+"""How long to wait, after a step commits, for the remaining members to receive it."""
 LAN_SECONDS: Final = 0.002
-"""Round-trip time below which members count as sharing a LAN, which carries a whole part almost instantly."""
+"""Round-trip time below which members are assumed to share a LAN, where even the largest step is almost instant."""
 
 
 def is_frozen(silence: float, round_trip: float) -> bool:

@@ -11,7 +11,10 @@ import re
 from typing import Final
 
 _COMMENT: Final = re.compile(r"(?:^|\s)#.*|#\s.*")
-"""A trailing comment. After a quoted value, systemd drops the spaces before the #, leaving only the one after it."""
+"""Pattern for a trailing comment: a # with whitespace before or after it, or at the start of the value.
+
+After a quoted value, systemd drops the spaces before the #, so only the space after it remains.
+"""
 
 
 def read_variable(name: str) -> str:

@@ -26,7 +26,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.storage.digest import Range, Ranges
 
 VERIFY_BYTES: Final = 64 * MIB
-"""Maximum bytes of digests from one member. The digests of ten million rows take 3 MB."""
+"""Maximum total size of one member's answer. The digests of ten million rows take 3 MB."""
 
 
 TABLES: Final = "tables"
@@ -35,7 +35,7 @@ LOG: Final = "log"
 DIGEST_BYTES: Final = 32
 ROW_DIGEST_BYTES: Final = 16
 _ITEM_BYTES: Final = 16
-"""The approximate overhead of an item in a list."""
+"""Approximate overhead per list item in bytes, which counts toward `VERIFY_BYTES`."""
 
 
 class KeyRange(NamedTuple):
@@ -51,7 +51,7 @@ class KeyRange(NamedTuple):
 
 
 class Trouble(NamedTuple):
-    """A piece of damaged data."""
+    """A problem found in a member's stored data: its location, the row's key if known, and a description."""
 
     where: str
     """A table's name, `TABLES` or `LOG`."""
@@ -61,7 +61,7 @@ class Trouble(NamedTuple):
 
 @dataclass
 class Answer:
-    """One member's answer to one round."""
+    """One member's answer in one round of a verification."""
 
     index: int = 0
     tables: dict[str, list[Range]] = field(default_factory=dict)

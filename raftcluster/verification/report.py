@@ -84,7 +84,7 @@ class VerificationReport:
     tables: Sequence[TableFinding]
     rows: Sequence[RowFinding]
     more_ranges: int
-    """The number of further mismatched ranges, whose rows were not compared."""
+    """Number of mismatched key ranges that were not compared row by row, because there were too many."""
     uninspected: Sequence[str] = ()
     """State machines that were not available to an offline verification. Their rows were read, but not inspected."""
 
@@ -142,7 +142,10 @@ def common_index(answers: Mapping[str, Answer]) -> tuple[int, dict[str, Answer]]
 
 
 def differing(answers: Sequence[Answer]) -> list[KeyRange]:
-    """Return the key ranges in which answers at the same index differ, using only the boundaries that all share."""
+    """Return the key ranges in which the answers differ. All answers must have the same log index.
+
+    Only the range boundaries that occur in all compared answers are used.
+    """
     found = []
     for table in sorted({name for each in answers for name in each.tables}):
         columns = [column for each in answers if _whole(column := each.ranges(table))]
@@ -173,7 +176,7 @@ def compare_tables(answers: Mapping[str, Answer], silent: Sequence[str]) -> list
 
 
 def compare_rows(wanted: Sequence[KeyRange], answers: Mapping[str, Answer], limit: int) -> list[RowFinding]:
-    """Compare the rows in the answers to a second round.
+    """Compare the rows that the nodes sent for the `wanted` key ranges, and return those that differ.
 
     A node sends at most `limit` rows per range. If it reached that limit, keys after its last row are ignored.
     """

@@ -39,12 +39,12 @@ Inspect = Callable[[str, bytes, bytes], None]
 
 MARK_BYTES: Final = 16
 MARK_SECONDS: Final = 30.0
-"""Timeout for a lagging node to apply the mark's entry."""
+"""How long a lagging node gets to apply the log entry at which the tables are compared (the *mark*)."""
 PIECE_SECONDS: Final = 1.0
-"""Maximum interval between frames, which serve as a sign of progress."""
+"""Time after which a partial frame is sent even though it is not full, as a sign of progress."""
 PIECE_RANGES: Final = 1_024
 _CREDIT_SECONDS: Final = 0.01
-"""Maximum total time by which later pauses are shortened to make up for one that took too long."""
+"""Maximum total time by which throttling pauses are shortened to make up for an earlier pause that overran."""
 _TEXT_CHARACTERS: Final = 200
 
 
@@ -138,7 +138,10 @@ def inspectors(machines: Sequence[StateMachine]) -> dict[str, Inspect]:
 def check_image(
     image: Image, scrub_log: Callable[[], int], inspectors: Mapping[str, Inspect], rest: Callable[[float], None]
 ) -> Iterator[Value]:
-    """Yield the frames that follow the index frame: all tables' digests, then the damage. Consumes the image."""
+    """Check the tables in `image` and the log, and yield the frames of the answer that follow its `index` frame.
+
+    These contain the digests of all tables, and then the damage that was found. Consumes the image.
+    """
     damage = _Damage()
     table = ""
     last = b""
@@ -176,7 +179,7 @@ def check_image(
 
 
 def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float], None]) -> Iterator[Value]:
-    """Yield the frames that follow the index frame: the first `VERIFY_ROWS` rows of each requested range."""
+    """Yield answer frames with the key and value digest of the first `VERIFY_ROWS` rows in each `wanted` range."""
     found: list[list[Value]] = [[] for _ in wanted]
     sent_at = time.monotonic()
     for table, rows in _paced(image, rest):

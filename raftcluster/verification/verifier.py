@@ -33,7 +33,7 @@ from raftcluster.verification.report import (
 from raftcluster.verification.table_checker import MARK_BYTES, MARK_SECONDS, TableChecker
 
 VERIFY_ARM_SECONDS: Final = 10.0
-"""Timeout for a member to become ready for the mark, after which it is left out of the verification."""
+"""Timeout for a member to confirm that it is ready for a verification. A member that misses it is left out."""
 VERIFY_RANGES: Final = 32
 """Maximum number of mismatched ranges that are compared row by row."""
 
@@ -66,10 +66,10 @@ class Verifier:
         self._propose = propose
 
     def steps(self, seconds: float) -> Iterator[str | VerificationReport]:
-        """Run a verification. Yield progress messages, at least one per second, and then the report.
+        """Run a verification. Yield progress messages, and then the report.
 
-        Close the iterator to stop early. The report names the members that did not answer, and why. Raises
-        `Unavailable` if there is no quorum.
+        While the members check their tables, there is about one message per second. Close the iterator to stop early.
+        The report names the members that did not answer, and why. Raises `Unavailable` if there is no quorum.
         """
         members = self._members()
         end = time.monotonic() + seconds
@@ -125,7 +125,10 @@ class Verifier:
             stream.close()
 
     def propose(self, mark: bytes, end: float) -> None:
-        """Commit the mark's entry and wait until this node has applied it. Raises `Unavailable`."""
+        """Commit the log entry at which the tables are compared, and wait until this node has applied it.
+
+        Raises `Unavailable` if that fails or takes too long.
+        """
         try:
             self._propose(mark, max(0.0, min(PROPOSE_SECONDS, end - time.monotonic())))
         except Rejected:

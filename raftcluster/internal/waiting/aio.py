@@ -39,7 +39,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 _NOTICEABLE_SECONDS = 0.1
-"""Time spent waiting for a thread above which a call's deadline is reduced accordingly."""
+"""Threshold for the time that a call spends waiting for a thread. A longer wait is deducted from its deadline."""
 
 
 def twin(call: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:

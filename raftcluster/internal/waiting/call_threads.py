@@ -27,14 +27,14 @@ _Work = Callable[[], None]
 IDLE_SECONDS: Final = 0.2
 """How long an idle thread waits for another call before it exits."""
 ABANDONED_SECONDS: Final = 2.0
-"""How long a thread waits for the task that claimed its inbox to fill it.
+"""How long an idle thread that a task has claimed waits to receive that task's call.
 
 After that, the task must have been interrupted, and the thread no longer delays the process's exit.
 """
 
 _slots: Final = CallSlots()
 _idle: Final[list[queue.SimpleQueue[_Work]]] = []
-"""The inboxes of the idle threads."""
+"""The work queue of each idle thread."""
 forks.on_fork(_slots, lambda _: _idle.clear())
 
 

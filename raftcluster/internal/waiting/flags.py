@@ -22,7 +22,7 @@ class Flag:
         self._waiters: set[threading.Lock] = set()
 
     def is_set(self) -> bool:
-        """Return True from `set` until `clear`."""
+        """Return True if the flag is set."""
         return self._is_set
 
     def set(self) -> None:
@@ -75,5 +75,5 @@ class Doorbell:
         self._rung_in = self._round
 
     def answer(self) -> None:
-        """Have the next `ring` wake the reader again."""
+        """Signal that the reader is about to take the items, so that the next `ring` wakes it again."""
         self._round = object()

@@ -21,14 +21,14 @@ log = logging.getLogger("raftcluster.node")
 
 RETRY_SECONDS: Final = 0.2
 FAILURE_SECONDS: Final = 1.0
-"""Polling interval in the absence of a signal, since a node that fails does not send one."""
+"""Interval at which the leader is polled even without a signal, because a node that fails sends none."""
 
 
 class Leaders(Followers):
     """A node's streams of leader changes, and their callbacks. Thread-safe."""
 
     def __init__(self, leader: Callable[[], str | None]) -> None:
-        """Follow the function `leader`, which returns the name of the current leader or None."""
+        """Create the streams. `leader` returns the name of the current leader, or None."""
         super().__init__()
         self._leader = leader
         # A single thread that queries the node on behalf of all `awatch` streams.

@@ -29,7 +29,7 @@ from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, run_b
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.05
-"""Interval at which the head of a line polls if changes are not signaled, as with a node of release 0.2."""
+"""Polling interval of the first waiter in a line if changes are not signaled, as with a node of release 0.2."""
 RETRY_SECONDS: Final = 0.1
 """Delay before a waiter retries when the cluster or the node did not answer."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
@@ -47,12 +47,12 @@ class NotRepeatable(OutcomeUnknown):
 
 
 class Outlook(NamedTuple):
-    """What the head of a line found in the tables."""
+    """The availability of a resource, as the first waiter in a line found it in the tables."""
 
     free: int
     """Number of attempts that can succeed now."""
     seconds: float = math.inf
-    """If `free` is 0, the seconds of cluster time after which that changes even without a command."""
+    """If `free` is 0, the seconds of cluster time until the resource becomes available even without a command."""
 
 
 @dataclass(slots=True, eq=False)
