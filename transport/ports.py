@@ -21,7 +21,8 @@ _URI: Final = re.compile(r"raftcluster://([^/?#]+)/([1-9][0-9]{0,17})/([^/?#]+)\
 class SubjectId:
     """The subject of a node's certificate. Its string form is the URI that is the certificate's only alternative name.
 
-    Raises `Rejected` for an id that is not 1 to 64 plain characters, or a generation below 1.
+    Raises `Rejected` unless 1 <= generation < 10**18, and each id consists of 1 to 64 letters, digits, dots,
+    underscores or hyphens, starting and ending with a letter or digit.
     """
 
     cluster_id: str

@@ -37,7 +37,7 @@ USUAL_ANSWER_BYTES: Final = 448
 
 
 class NodeSocket:
-    """A socket to a node. One thread at a time uses it, and only `exchange` and `wait` block."""
+    """A connection to a node. Not thread-safe. Only `exchange` and `wait` block."""
 
     def __init__(self, node: KnownNode, socket: GuardedSocket) -> None:
         self.socket = socket

@@ -2,7 +2,7 @@
 
 Tables
     leases    name -> [token, node id, node name, since, expires, kept until, released]
-    expiries  end (8, big endian) + name -> "": from then on the row of `leases` is not needed
+    expiries  end time (8 bytes, big-endian) + name -> ""; the row in `leases` can be deleted from that time on
     state     "token" -> the last fencing token; "count" -> rows of `leases`
 
 Commands

@@ -96,7 +96,7 @@ def settle_features(directory: DataDirectory, facts: dict[str, Any], features: S
 
 
 def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: ClusterFacts | None, product: str) -> None:
-    """Save the application's product name in node.json if the cluster's product was renamed to it."""
+    """Update the product name in node.json once the cluster has switched to the application's product name."""
     if cluster is None:
         return
     name = product_name(product)

@@ -23,6 +23,6 @@ class Surroundings:
     sign: Signer | None = None
     """If set, signs certificates instead of the usual child process."""
     wrap_machine: Callable[[StateMachine], StateMachine] = lambda machine: machine
-    """Returns the state machine that the node runs in place of one of the application's own."""
+    """Called with each of the application's state machines. The node runs the returned machine instead."""
     on_entry: Callable[[int], None] = lambda index: None
     """Called with the index of each log entry that the node has applied."""

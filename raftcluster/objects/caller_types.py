@@ -45,7 +45,7 @@ class TypedCall(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def objection(caller_types: bytes, running_types: bytes, *, is_command: bool) -> str:
-    """Return the reason why the running method cannot serve the caller, or an empty string if it can."""
+    """Return why the caller's version of a method is incompatible with the cluster's, or an empty string."""
     caller = unpack_types(caller_types)
     running = unpack_types(running_types)
     earlier, later = sorted([caller, running], key=lambda each: each.version)

@@ -14,7 +14,10 @@ _PLAIN_WORDS: Final = re.compile(r"[A-Za-z0-9:.\[\] -]+")
 
 
 def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
-    """Return `serve` options that match these members' quarantine, or "" unless all voters run one."""
+    """Return the `serve` options that reproduce these members' quarantine setup.
+
+    Return "" if any voter has no quarantine, or if the options contain characters that are unsafe in a shell.
+    """
     quarantines = [status.get("quarantine") for status in statuses if status["role"] != "observer"]
     if not quarantines or not all(quarantines):
         return ""

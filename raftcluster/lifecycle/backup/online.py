@@ -45,9 +45,9 @@ def content(
 ) -> Iterator[bytes]:
     """Return an iterator over the bytes of a backup file. May be called from any thread except the tick thread.
 
-    `node` is the content of node.json, and `post` records the event. The backup contains everything that was
-    acknowledged before the call or, with the consistency "local", everything that this node has applied. It also
-    contains the kinds of files given in `files`, whose names are spooled in the data `directory`.
+    The backup contains every write acknowledged before the call or, with `consistency="local"`, everything that this
+    node has applied. `files` selects the kinds of files to include; the file names are spooled in the data `directory`.
+    `node` is the content of node.json, and `post` is called to record the `backup-taken` event.
 
     Raises:
         Unavailable: There is no quorum and `consistency` is not "local", or the state is not on disk within `deadline`

@@ -59,7 +59,7 @@ class Hold(NamedTuple):
 
     rule: Rule
     passed: tuple[MasterService, ...]
-    """The services that the mail has passed through by then. The rule applies at the last one."""
+    """The services that the mail passes through, up to and including the one where the rule applies."""
     missed: tuple[str, ...]
     """The content filters that the mail would have passed next. The FILTER action replaces them."""
 

@@ -324,7 +324,7 @@ class AlarmTracker:
         return len(losses)
 
     def _undecided(self, sample: NodeSample, silent: set[str], awaited: set[str]) -> dict[Key, ClusterAlarm]:
-        """Return the alarms for which this node cannot currently tell whether they have cleared.
+        """Return the alarms that may or may not have cleared, because this node lacks the information to tell.
 
         `silent` are the peers without a report. `awaited` are those among them that do not count as down yet, for
         example just after this node started.

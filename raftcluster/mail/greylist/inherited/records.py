@@ -57,8 +57,8 @@ def inherited_keys(
 ) -> list[Sequence[bytes]]:
     """Return the keys to look up for each mail, under the schemes that are still in force at `now`.
 
-    If a mail's findings have `must_wait` set, it gets only the first key of each scheme, and thus none for a whole
-    client or domain.
+    A mail with `must_wait` set gets only the first, most specific key of each scheme, so it cannot match a record for a
+    whole client or domain.
     """
     keys: list[Sequence[bytes]] = [()] * len(mails)
     for scheme, end in from_setting(settings.inherited).items():

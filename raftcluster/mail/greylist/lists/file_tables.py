@@ -29,7 +29,7 @@ LIST_FILES: Final = 100
 LIST_FILE_PARTS: Final = 256
 """Maximum number of parts in a list file. Enough for the largest file."""
 LIST_UPLOAD_SECONDS: Final = 600.0
-"""Cluster time without a new part after which an upload is considered abandoned."""
+"""An upload is considered abandoned if no new part arrives for this long, in cluster time."""
 
 
 FILES: Final = "files"

@@ -94,7 +94,7 @@ class CheckList(NamedTuple):
 
     size: int
     make_request: Callable[[int], CheckRequest]
-    """Builds the check at an index. Called on the background thread, because the submitter may be the tick thread."""
+    """Builds the i-th request. Called on the background thread, because the submitter may be the tick thread."""
     on_decided: OnDecided
 
 

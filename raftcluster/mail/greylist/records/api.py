@@ -300,9 +300,10 @@ class Records:
 
     @draws_one_id
     def put(self, rows: list[list[Value]], why: list[Value] | None = None) -> list[int]:
-        """Merge up to 500 records, each [key, 0, row]. Return the counts of joined, expired and forgotten records.
+        """Merge up to 500 records into the table, and return how many were merged, had expired, or were forgotten.
 
-        The first batch of a file comes with `why`, which is [description, author, reason] for the audit trail.
+        Each item is [key, began, packed record], where `began` is 0 for an import. With the first batch of a file, pass
+        `why` as [description, author, reason] for the audit trail.
         """
         origin = None if why is None else [why[0], why[1], self._host.name, why[2]]
         return self._host.propose(NAME, ["import", rows, origin])  # type: ignore[no-any-return]
