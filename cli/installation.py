@@ -134,6 +134,8 @@ def push(
     """
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")
+    if remove and check:
+        raise click.UsageError("--check cannot preview --remove; leave --check out to uninstall")
     if remove:
         done = raftcluster.uninstall(wanted, way)
     elif upgrade:

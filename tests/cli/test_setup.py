@@ -1,4 +1,4 @@
-"""`raftcluster setup` at a terminal asks for what it was not told."""
+"""`raftcluster setup` at a terminal asks for what it was not told, and `push --check` changes nothing."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.commands import run
 from tests.support.helpers import eventually
 
 COMMAND = [sys.executable, "-m", "raftcluster.cli"]
@@ -38,3 +39,8 @@ def test_without_a_host_it_asks(tmp_path: Path) -> None:
 def test_without_a_terminal_it_does_not() -> None:
     done = subprocess.run([*COMMAND, "setup"], stdin=subprocess.DEVNULL, capture_output=True, text=True)
     assert done.returncode == 2 and "name a HOST" in done.stderr
+
+
+def test_push_does_not_uninstall_when_it_is_asked_only_to_check(tmp_path: Path) -> None:
+    done = run(tmp_path, "push", "--remove", "--check", "127.0.0.1:1")
+    assert done.returncode == 2 and "--check cannot preview --remove" in done.stderr
