@@ -1,8 +1,8 @@
 """Finds clients that the relay restrictions allow to relay, but that the recipient restrictions refuse.
 
 Releases up to 0.5 suggested lines for main.cf with `reject_unauth_destination`, which had that effect. A site may also
-refuse such clients on purpose, so `postfix check` warns only if the recipient restrictions resemble that suggestion, and
-otherwise adds a remark.
+refuse such clients on purpose, so `postfix check` warns only if the recipient restrictions resemble that suggestion,
+and otherwise adds a remark.
 """
 
 from __future__ import annotations
