@@ -41,7 +41,8 @@ def echo(message: str | bytes = "", *, err: bool = False, nl: bool = True, color
 
 def for_stream(stream: TextIO | None, content: str | bytes) -> str | bytes:
     """Return `content` with its control characters escaped if the stream is a terminal, and otherwise unchanged."""
-    if stream is None or not stream.isatty():
+    # An application may have replaced the stream with an object that only has `write` and `flush`.
+    if stream is None or not hasattr(stream, "isatty") or not stream.isatty():
         return content
     decoded = content.decode(stream.encoding, "backslashreplace") if isinstance(content, bytes) else content
     return _CONTROLS.sub(lambda found: _escaped(found[0]), decoded)
