@@ -201,7 +201,7 @@ class ListIndexer(Background):
         self._note_change()  # The result of a command may come before the notification.
         if may_be_large or self._handover is not None or _is_large(self._contents.files):
             with suppress(*CANNOT_DECIDE):  # The change is committed regardless.
-                self._update(limits.CALL_SECONDS, is_brief=False)
+                self._update(limits.CALL_SECONDS, is_brief=False, is_ahead=True)
         self._own_revision = max(self._own_revision, revision)
 
     def use_delimiters(self, delimiters: str) -> None:
@@ -234,12 +234,16 @@ class ListIndexer(Background):
     def _step(self) -> float:
         began = time.thread_time()
         with reading_own_state():
-            self._update(limits.CALL_SECONDS, is_brief=False)
+            self._update(limits.CALL_SECONDS, is_brief=False, is_ahead=True)
         self._closed.wait(rest_after(time.thread_time() - began, THREAD_SHARE, LONGEST_REST_SECONDS))
         return UNTIL_WOKEN
 
-    def _update(self, deadline: float, *, is_brief: bool) -> None:
-        """Bring the index up to date, and schedule the next check for expired entries."""
+    def _update(self, deadline: float, *, is_brief: bool, is_ahead: bool = False) -> None:
+        """Bring the index up to date, and schedule the next check for expired entries.
+
+        `is_ahead` is True if no check is waiting for the index. The first check that uses it then reads the cluster
+        time again, because that may jump in between, for example in an application's tests.
+        """
         applied = self._applied  # Taken before the read, so that a change during it is not lost.
         _, now = self._read(deadline, "local", is_brief=is_brief)
         with self._lock:
@@ -248,6 +252,8 @@ class ListIndexer(Background):
             left = None if index.expires is None else min((index.expires - now) / 1000, CLOCK_SECONDS)
             if self._contents.is_guess:
                 left = RETRY_SECONDS
+            if left is not None and is_ahead:
+                left = 0.0
             self._expiry_check_at = None if left is None else time.monotonic() + left
             self.speak = not index.empty or self._contents.is_guess
             if applied is not self._applied:  # Checked last, so that a change between the two lines is not lost.
