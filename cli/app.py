@@ -19,7 +19,7 @@ import click
 from raftcluster.cli.app_module import import_app_module, is_path
 from raftcluster.cli.common import VariableOption, data_directory, progress
 from raftcluster.errors import Rejected
-from raftcluster.internal.launcher import Launcher
+from raftcluster.internal.system.launcher import Launcher
 from raftcluster.machine import REQUIRED
 from raftcluster.migration import Migration
 

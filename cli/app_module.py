@@ -20,7 +20,7 @@ from typing import Final
 
 from raftcluster.cli.common import progress
 from raftcluster.errors import Rejected
-from raftcluster.internal.file_status import is_dir, is_file
+from raftcluster.internal.system.file_status import is_dir, is_file
 
 _CODE_SUFFIXES: Final = (".py", ".pyc", ".so")
 

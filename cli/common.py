@@ -31,8 +31,8 @@ from raftcluster.internal.arguments import (
     with_brackets,
 )
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.progress import occasionally
-from raftcluster.internal.variables import read_variable
+from raftcluster.internal.system.variables import read_variable
+from raftcluster.internal.throttling.progress import occasionally
 
 TYPED_BYTES: Final = 64 * KIB
 """Maximum size of a password, or of a token including any comments before it."""

@@ -15,7 +15,7 @@ from raftcluster.cli.common import Commands, Duration, author, control, fail, op
 from raftcluster.cli.config import Moment, to_revision
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name, read_limited
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.files import limits as files_limits
 
 _SHOWN_DOUBTS = 10

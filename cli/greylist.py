@@ -34,7 +34,7 @@ from raftcluster.cli.greylist_move_in import move_in
 from raftcluster.cli.greylist_report import report
 from raftcluster.cli.mail_arguments import mail_arguments, name_option, to_client, to_domain, to_mailbox
 from raftcluster.internal.arguments import to_switch
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.throttling.duty_cycle import rest_after
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 

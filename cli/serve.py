@@ -20,7 +20,7 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import LogWriter
 from raftcluster.errors import Rejected
-from raftcluster.internal.variables import without_comment
+from raftcluster.internal.system.variables import without_comment
 
 WEB = "127.0.0.1:9778"
 LEVELS = ("debug", "info", "warning", "error")

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftcluster.extension import Extension
 from raftcluster.internal.arguments import SWITCH_REMEDY, to_switch
-from raftcluster.internal.variables import without_comment
+from raftcluster.internal.system.variables import without_comment
 
 PREFIX: Final = "RAFTCLUSTER_"
 _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")

@@ -112,7 +112,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.notifications.machine import Notification as Notification
     from raftcluster.mail.quarantine.envelope import Envelope as Envelope
     from raftcluster.mail.quarantine.machine import UnknownMessage as UnknownMessage
-    from raftcluster.membership.address_change import readdress as readdress
+    from raftcluster.membership.changes.address_change import readdress as readdress
     from raftcluster.membership.joining.join import import_bundle as import_bundle, write_bundle as write_bundle
     from raftcluster.native import EXTENSION_STATE as EXTENSION_STATE
     from raftcluster.node.alarms.health import NodeHealth as NodeHealth
@@ -126,7 +126,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.mail.report.postgreyreport import postgreyreport_lines as postgreyreport_lines
     from raftcluster.mail.report.rows import GreylistReport as GreylistReport
     from raftcluster.mail.report.tables import report_tables as report_tables
-    from raftcluster.internal.request_ids import once as once
+    from raftcluster.internal.retries.request_ids import once as once
     from raftcluster.server.call_server import WorkerServer as WorkerServer
     from raftcluster.assembly.service import Service as Service
     from raftcluster.assembly.monitoring_files import alert_rules as alert_rules, dashboard as dashboard
@@ -175,7 +175,7 @@ _HOMES: typing.Final = {
     "raftcluster.mail.quarantine.delivery": "SmtpDelivery",
     "raftcluster.mail.quarantine.envelope": "Envelope",
     "raftcluster.mail.quarantine.machine": "UnknownMessage",
-    "raftcluster.membership.address_change": "readdress",
+    "raftcluster.membership.changes.address_change": "readdress",
     "raftcluster.membership.joining.join": "import_bundle write_bundle",
     "raftcluster.mail.maillog.cluster_logs": "read_logs",
     "raftcluster.node.alarms.health": "NodeHealth",
@@ -188,7 +188,7 @@ _HOMES: typing.Final = {
     "raftcluster.mail.report.postgreyreport": "postgreyreport_lines",
     "raftcluster.mail.report.rows": "GreylistReport",
     "raftcluster.mail.report.tables": "report_tables",
-    "raftcluster.internal.request_ids": "once",
+    "raftcluster.internal.retries.request_ids": "once",
     "raftcluster.assembly.service": "Service",
     "raftcluster.assembly.monitoring_files": "alert_rules dashboard",
     "raftcluster.assembly.worker": "Worker",

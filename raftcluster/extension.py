@@ -30,8 +30,8 @@ from raftcluster.codec import Value
 from raftcluster.config.api import Config
 from raftcluster.events.audit import Audited, AuditTrail, TrailStep
 from raftcluster.events.catalogue import EventKind
-from raftcluster.internal.feature_gate import FeatureTable, GatedMachine
 from raftcluster.internal.host import Host, Outage
+from raftcluster.internal.machines.feature_gate import FeatureTable, GatedMachine
 from raftcluster.leases.api import Leases
 from raftcluster.machine import StateMachine
 from raftcluster.membership.api import Members

@@ -1,8 +1,8 @@
 """Migrations, which add, upgrade or remove one of an application's state machines while the cluster is running.
 
-A migration is a feature (see `membership.features`), so it takes effect on all nodes after the same log entry: the one
-in which the last member reports it. The feature's name records what became of the state machine, so that later versions
-of the application, which no longer contain the migration, can still tell:
+A migration is a feature (see `membership.state.features`), so it takes effect on all nodes after the same log entry:
+the one in which the last member reports it. The feature's name records what became of the state machine, so that later
+versions of the application, which no longer contain the migration, can still tell:
 
     raftcluster.machine.limits.2          `limits` has schema 2.
     raftcluster.machine.limits.removed    `limits` is removed, and its name is not used again.
@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.feature_gate import CORE_FEATURES
+from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.machine import REQUIRED, StateMachine
 
 FEATURE: Final = "raftcluster.migrations"

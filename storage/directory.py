@@ -38,9 +38,10 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
-from raftcluster.internal import failpoints, forks
-from raftcluster.internal.file_status import exists, is_dir, is_file
-from raftcluster.internal.volumes import SYSTEM_NAMES, own_names
+from raftcluster.internal import failpoints
+from raftcluster.internal.system import forks
+from raftcluster.internal.system.file_status import exists, is_dir, is_file
+from raftcluster.internal.system.volumes import SYSTEM_NAMES, own_names
 
 VERSION: Final = "raftcluster-data 2"
 

@@ -25,7 +25,7 @@ import lmdb
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Rejected, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
 from raftcluster.storage.pages import find_damage, is_truncated

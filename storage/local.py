@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.storage.environment import Environment
 
 if TYPE_CHECKING:

@@ -31,7 +31,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Refusal, StorageFailed, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits
-from raftcluster.internal.file_status import exists, is_file
+from raftcluster.internal.system.file_status import exists, is_file
 from raftcluster.storage import disk, segment
 from raftcluster.storage.directory import read_file, sync_directory
 from raftcluster.storage.ports import Health, LogImage, Record

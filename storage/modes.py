@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import MissingPrivilege
-from raftcluster.internal.file_status import exists, tree_without_links
+from raftcluster.internal.system.file_status import exists, tree_without_links
 from raftcluster.storage.directory import EVENTS
 
 _PRIVATE: Final = ("certificates", "log", "tables", "local", "former", "rejoin-*")

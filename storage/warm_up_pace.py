@@ -10,7 +10,7 @@ import resource
 import time
 from typing import Final, NamedTuple
 
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.throttling.duty_cycle import rest_after
 
 TIME_SHARE: Final = 1 / 3
 READS_PER_SECOND: Final = 1_000

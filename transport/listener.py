@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from raftcluster.internal import limits
-from raftcluster.internal.background import BackgroundTask
+from raftcluster.internal.concurrency.background import BackgroundTask
 from raftcluster.transport import sockets
 from raftcluster.transport.refusals import LOGGER
 from raftcluster.transport.sockets import Socket

@@ -20,7 +20,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport import sockets
 from raftcluster.transport.connect import NoReverseLink
 from raftcluster.transport.dial_turns import DialTurns

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from raftcluster.errors import Refusal
-from raftcluster.internal.jobs import Job, Jobs
+from raftcluster.internal.concurrency.jobs import Job, Jobs
 from raftcluster.transport import sockets
 
 log = logging.getLogger("raftcluster.service")

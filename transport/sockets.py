@@ -18,8 +18,9 @@ from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from raftcluster.errors import AddressInUse, MissingPrivilege
-from raftcluster.internal import forks, limits
-from raftcluster.internal.file_status import is_socket
+from raftcluster.internal import limits
+from raftcluster.internal.system import forks
+from raftcluster.internal.system.file_status import is_socket
 from raftcluster.transport.ports import Address
 
 Socket = socket.socket

@@ -28,7 +28,7 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
             return f"{_HANGS}; raftcluster status says what to do"
         return f"start the node, and give {wanted}; `Node.open` alone has no sockets"
 
-    from raftcluster.internal.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
+    from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
 
     directory = Path(path).parent
     launcher = Launcher.find(directory)

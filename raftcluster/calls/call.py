@@ -13,7 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
-from raftcluster.internal.request_ids import is_drawing
+from raftcluster.internal.retries.request_ids import is_drawing
 
 Run = Callable[..., Any]
 Right = Literal["read", "change"]

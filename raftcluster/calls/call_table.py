@@ -31,7 +31,7 @@ from raftcluster.calls.call import Call, Resumption, Right, Run
 from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.request_ids import draws_one_id, is_drawing
+from raftcluster.internal.retries.request_ids import draws_one_id, is_drawing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
 from raftcluster.internal.waiting.call_threads import in_thread
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType
 from typing import Final
 
-from raftcluster.internal import forks
+from raftcluster.internal.system import forks
 
 RECEIVE_BYTES: Final = 65_536
 MAX_WAIT_SECONDS: Final = 3_600.0

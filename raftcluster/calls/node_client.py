@@ -24,12 +24,12 @@ from raftcluster.calls.socket_path import lasting_path
 from raftcluster.calls.socket_pool import retry_pauses
 from raftcluster.codec import Value
 from raftcluster.errors import MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from raftcluster.internal import forks
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.machine_parts import by_code
-from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.request_ids import ID_BYTES, check_request_id, request_id
-from raftcluster.internal.supervision import SupervisedPart, join_thread
+from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
+from raftcluster.internal.machines.machine_parts import by_code
+from raftcluster.internal.retries.request_ids import ID_BYTES, check_request_id, request_id
+from raftcluster.internal.system import forks
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.flags import Flag
 

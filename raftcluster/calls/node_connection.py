@@ -29,7 +29,7 @@ from raftcluster.calls.socket_pool import FIRST_RETRY_SECONDS, SocketPool, retry
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
 
 GRACE_SECONDS: Final = 1.0

@@ -9,7 +9,7 @@ from raftcluster.calls.releases import NodeTooOld
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal.arguments import check_deadline
-from raftcluster.internal.request_ids import upcoming_id
+from raftcluster.internal.retries.request_ids import upcoming_id
 
 
 class Preparation:
@@ -40,7 +40,7 @@ class Preparation:
         return result
 
     def is_repetition(self) -> bool:
-        """Return True if the node already has a result for the prepared call. See `internal.repetitions`."""
+        """Return True if the node already has a result for the prepared call. See `internal.retries.repetitions`."""
         ident = upcoming_id()
         try:
             return ident is not None and bool(self.read("has_result", ident=ident))

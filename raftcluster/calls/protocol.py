@@ -43,7 +43,7 @@ from raftcluster import codec, errors
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.request_ids import ID_BYTES
+from raftcluster.internal.retries.request_ids import ID_BYTES
 
 WORKER_MESSAGES: Final = 1_024
 """Maximum number of messages in a worker's frame."""

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.internal.scoped_tables import run_scoped
+from raftcluster.internal.machines.scoped_tables import run_scoped
 from raftcluster.machine import ReadTables
 
 T = TypeVar("T")

@@ -87,7 +87,7 @@ class NotificationDict(TypedDict):
 
 
 class ClusterFactsDict(TypedDict):
-    """The fields of `membership.records.ClusterFacts`."""
+    """The fields of `membership.state.records.ClusterFacts`."""
 
     cluster_id: str
     name: str
@@ -99,7 +99,7 @@ class ClusterFactsDict(TypedDict):
 
 
 class FeatureDict(TypedDict):
-    """The fields of `membership.features.Feature`."""
+    """The fields of `membership.state.features.Feature`."""
 
     name: str
     enabled: bool
@@ -107,7 +107,7 @@ class FeatureDict(TypedDict):
 
 
 class MemberDict(TypedDict):
-    """The fields of `membership.records.Member`."""
+    """The fields of `membership.state.records.Member`."""
 
     node_id: str
     name: str
@@ -122,7 +122,7 @@ class MemberDict(TypedDict):
 
 
 class InvitationDict(TypedDict):
-    """The fields of `membership.records.Invitation`."""
+    """The fields of `membership.state.records.Invitation`."""
 
     token_id: str
     public_key: bytes
@@ -145,7 +145,7 @@ class CertificateDict(TypedDict):
 
 
 class GenerationDict(TypedDict):
-    """The fields of `membership.records.Generation`."""
+    """The fields of `membership.state.records.Generation`."""
 
     number: int
     phase: Literal["collect", "trust", "switch", "active", "retired", "aborted"]

@@ -24,7 +24,7 @@ from raftcluster.calls.node_socket import NodeSocket
 from raftcluster.calls.socket_pool import SocketPool, retry_pauses
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
-from raftcluster.internal.supervision import SupervisedPart, join_thread
+from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
 from raftcluster.internal.waiting.flags import Doorbell
 
 if TYPE_CHECKING:

@@ -59,11 +59,11 @@ from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_deadline, check_not_async, to_count
+from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.machine_parts import by_code
-from raftcluster.internal.repetitions import is_repetition
-from raftcluster.internal.request_ids import draws_one_id
-from raftcluster.internal.supervision import allowing_sigpipe
+from raftcluster.internal.machines.machine_parts import by_code
+from raftcluster.internal.retries.repetitions import is_repetition
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import FellBehind, MachineQuery, StreamCursor
 from raftcluster.machine import ReadTables

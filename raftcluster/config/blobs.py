@@ -29,7 +29,7 @@ from raftcluster.config.rules import BlobMissing, ValueTooLarge, weigh
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import NUMBER, put_number, read_number
+from raftcluster.internal.machines.machine_parts import NUMBER, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
 
 CONFIG_UPLOAD_BYTES: Final = 64 * MIB

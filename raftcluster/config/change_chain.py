@@ -30,7 +30,7 @@ from raftcluster.config.machine import (
     read_revision,
 )
 from raftcluster.errors import FrameError
-from raftcluster.internal.machine_parts import NUMBER, STATE, read_number
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE, read_number
 from raftcluster.machine import ReadTables
 
 

@@ -62,9 +62,16 @@ from raftcluster.config.rules import (
 from raftcluster.config.schema import Validation, check_document, check_setting
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.feature_gate import FeatureTable, GatedMachine
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import NUMBER, STATE, check_counter, check_marker, put_number, read_number
+from raftcluster.internal.machines.feature_gate import FeatureTable, GatedMachine
+from raftcluster.internal.machines.machine_parts import (
+    NUMBER,
+    STATE,
+    check_counter,
+    check_marker,
+    put_number,
+    read_number,
+)
 from raftcluster.machine import ReadTables, Tables
 
 CONFIG_CHANGES: Final = 100_000

@@ -21,10 +21,10 @@ from raftcluster.config.rules import KeyFilter, any_key
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import Host
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.supervision import Supervision
 from raftcluster.machine import ReadTables
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0

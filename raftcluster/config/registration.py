@@ -21,7 +21,7 @@ from raftcluster.config.rules import InvalidValue, canonical, check_key, pack_va
 from raftcluster.config.schema import check_document
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.request_ids import outside_once
+from raftcluster.internal.retries.request_ids import outside_once
 
 NEW_NAME_REMEDY: Final = (
     "if the field's type has changed, give the field a new name, so that hosts of the former version keep their value; "

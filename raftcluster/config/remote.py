@@ -28,7 +28,7 @@ from raftcluster.config.limits import CONFIG_INLINE_BYTES
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.config.reconciler import Versions
 from raftcluster.config.rules import KINDS, InvalidValue, check_prefix, check_revision, override
-from raftcluster.internal.request_ids import check_request_id
+from raftcluster.internal.retries.request_ids import check_request_id
 from raftcluster.internal.waiting.aio import twin
 
 CALLS: Final = CallTable(KINDS)

@@ -16,8 +16,8 @@ from raftcluster.config.machine import NAME
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
-from raftcluster.internal.request_ids import outside_once
-from raftcluster.internal.upload_pace import LAN_SECONDS, PEERS_SECONDS, UploadPace
+from raftcluster.internal.retries.request_ids import outside_once
+from raftcluster.internal.throttling.upload_pace import LAN_SECONDS, PEERS_SECONDS, UploadPace
 from raftcluster.machine import ReadTables
 
 ROOM: Final = core_limits.OPERATION_BYTES - 4 * core_limits.KIB

@@ -21,8 +21,8 @@ from raftcluster.config.rules import NODES, InvalidValue, check_prefix
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
+from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.aio import twin
 
 POLL_SECONDS: Final = 0.5

@@ -12,7 +12,7 @@ from typing import Protocol, TypeGuard
 
 from raftcluster.codec import Value
 from raftcluster.consensus.operations import Result
-from raftcluster.internal.feature_gate import GatedMachine
+from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.machine import StateMachine, Tables
 
 RunCommands = Callable[[Callable[[Value, Tables, int], Value], list[Value], Tables, int], list[Result]]

@@ -16,8 +16,8 @@ Stamps in the log never decrease, and a change of leader shifts them by at most 
 A lone voter is a quorum, so a median that is far ahead counts only as far as a second host's clock confirms it. Without
 that confirmation, a restarted leader *holds the time back*: it continues from the last stamp, as if the cluster had
 never been down. The time then jumps once, when the clock is corrected, or when a second host or the operator confirms
-it. `internal.time_jumps` defines how far is far. A single-node cluster with no valuable data to lose always trusts its
-clock.
+it. `internal.timing.time_jumps` defines how far is far. A single-node cluster with no valuable data to lose always
+trusts its clock.
 
 Times here are float milliseconds, whereas a stamp in the log is an integer.
 """
@@ -28,7 +28,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from raftcluster.internal import limits
-from raftcluster.internal.time_jumps import BELIEVED_MS, unconfirmed_ms
+from raftcluster.internal.timing.time_jumps import BELIEVED_MS, unconfirmed_ms
 
 FRESH_MS = 5_000.0
 """How long a peer's wall clock reading counts toward the median."""

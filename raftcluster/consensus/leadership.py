@@ -24,7 +24,8 @@ from raftcluster.consensus.election import NEVER
 from raftcluster.consensus.guard import Guard
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
-from raftcluster.internal import limits, round_trips
+from raftcluster.internal import limits
+from raftcluster.internal.timing import round_trips
 
 log = logging.getLogger("raftcluster.engine")
 

@@ -25,8 +25,9 @@ from typing import Final
 from raftcluster.consensus import snapshots
 from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.errors import StorageFull
-from raftcluster.internal import limits, malloc
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal import limits
+from raftcluster.internal.system import malloc
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.storage.ports import TableStore
 from raftcluster.transport.ports import MessageStream
 

@@ -30,7 +30,8 @@ from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import FrameError, StorageFull, Unavailable
-from raftcluster.internal import failpoints, limits, malloc
+from raftcluster.internal import failpoints, limits
+from raftcluster.internal.system import malloc
 from raftcluster.storage.ports import Chunk, Row, TableStore
 from raftcluster.transport.ports import MessageStream
 

@@ -1,7 +1,7 @@
 """Derivation of a replica's timeouts from the round-trip times to the other voters. This module does no I/O.
 
-`raftcluster.internal.round_trips` has the formula. This module chooses the link that each timeout depends on. For
-example, take the voters A and B in one city, and C 280 ms from both, with A as the leader:
+`raftcluster.internal.timing.round_trips` has the formula. This module chooses the link that each timeout depends on.
+For example, take the voters A and B in one city, and C 280 ms from both, with A as the leader:
 
 * B waits for A as on a LAN, so the two fail over as quickly as without C. C waits five to eight round trips for A.
 * A commits with B, so it keeps the LAN heartbeat. C is a *far voter*, which receives fewer and larger appends.
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.consensus.ports import Timing
 from raftcluster.internal import limits
-from raftcluster.internal.round_trips import ANSWER, FAILURE, HEARTBEAT, SILENCE, stretched
+from raftcluster.internal.timing.round_trips import ANSWER, FAILURE, HEARTBEAT, SILENCE, stretched
 
 FAR_SECONDS: Final = 0.1
 """A voter counts as far if its round-trip time exceeds that of the nearest majority by at least this margin."""

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import StorageRefusal
-from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.storage.directory import EVENTS, archive, refusals, sync_directory
 
 EVENT_LOG_BYTES: Final = 1 * MIB

@@ -14,8 +14,8 @@ from typing import Any, Final
 from raftcluster.events.catalogue import CATALOGUE, SEVERITIES, Event, EventKind, Field
 from raftcluster.events.log import EventLog, encode
 from raftcluster.events.system_log import SystemLog
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
 
 log = logging.getLogger("raftcluster.events")
 

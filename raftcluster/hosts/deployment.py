@@ -46,8 +46,8 @@ from raftcluster.hosts.remote.passwords import Askpass
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.hosts.search import DIRECTORY, Wanted, look_at, shell_of
 from raftcluster.internal.arguments import to_names
-from raftcluster.internal.file_status import exists
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.system.file_status import exists
 
 __all__ = ["Artefact", "Pushed", "Way", "artefact", "install", "installed_artefact", "setup", "uninstall", "upgrade"]
 

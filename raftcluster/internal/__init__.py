@@ -1,8 +1,17 @@
 """Helpers shared by the library's packages. Applications must not import them: their names may change in any release.
 
-`limits` contains the core's limits, `host` the part of a node that the APIs use, `waiting/` the waiting primitives for
-threads and tasks, and `former_names` the import paths of earlier releases. `threads` runs a call on another thread,
-`fan_out` queries all members with a deadline, and `duty_cycle` throttles background work.
+    host           the part of a node that the APIs use, and the main interface inside the library
+    limits         the limits of the core
+    arguments      validation of the public API's arguments
+    former_names   the import paths of earlier releases
+    machines/      helpers for state machines
+    retries/       request ids and deduplication
+    concurrency/   background threads and their supervision
+    waiting/       waiting primitives for threads and asyncio tasks
+    throttling/    rate limits
+    timing/        timeouts over long distances, and clock jumps
+    system/        the operating system
+    reporting/     advice, dashboard panels and exception texts
 
 From the rest of the library, these helpers depend only on `codec`, `errors`, `machine` and `status`. Anything that only
 one feature needs, such as its messages, belongs in that feature's package.

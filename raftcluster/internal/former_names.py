@@ -22,7 +22,7 @@ FORMER: Final = {
     "raftcluster.discovery.pacemaker": "raftcluster.hosts.discovery.pacemaker",
     "raftcluster.discovery.site": "raftcluster.hosts.discovery.provider",
     "raftcluster.failpoints": "raftcluster.internal.failpoints",
-    "raftcluster.heap": "raftcluster.internal.malloc",
+    "raftcluster.heap": "raftcluster.internal.system.malloc",
     "raftcluster.iteration": "raftcluster.internal.waiting.aio",
     "raftcluster.limits": "raftcluster.assembly.former_limits",
     "raftcluster.machines.config.rules": "raftcluster.config.rules",

@@ -5,10 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from raftcluster.internal import forks, limits
+from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.machine_parts import milliseconds
+from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers, twin
 from raftcluster.internal.waiting.lines import Lines
 from raftcluster.leases.holder import Lease, OnLost

@@ -34,11 +34,12 @@ from typing import Final, Self
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
-from raftcluster.internal import forks, limits
-from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal import limits
+from raftcluster.internal.concurrency.supervision import join_thread
 from raftcluster.internal.host import Host
-from raftcluster.internal.request_ids import current_caller, exempt_from_once, request_id
-from raftcluster.internal.supervision import join_thread
+from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.retries.request_ids import current_caller, exempt_from_once, request_id
+from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.completions import Submit, complete
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.internal.waiting.lines import Lines, Outlook

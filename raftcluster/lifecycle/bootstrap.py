@@ -17,19 +17,20 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
-from raftcluster.internal.file_status import is_dir
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.system.file_status import is_dir
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
-from raftcluster.membership import certs, creation
-from raftcluster.membership.address_change import is_wildcard, listening_for
+from raftcluster.membership import certs
 from raftcluster.membership.certs import CertificateReport
-from raftcluster.membership.cleanup import is_marked
-from raftcluster.membership.features import checked
+from raftcluster.membership.changes.address_change import is_wildcard, listening_for
+from raftcluster.membership.joining import creation
 from raftcluster.membership.joining import join as joining
 from raftcluster.membership.joining.join import Joined, JoinRequestFile, Offer
-from raftcluster.membership.node_record import has_mail
+from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.state.features import checked
+from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import check_node, read_object
 from raftcluster.transport.certificates import Token

@@ -25,18 +25,18 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
-from raftcluster.internal.file_status import is_file, tree_without_links
 from raftcluster.internal.host import Host
-from raftcluster.internal.volumes import SYSTEM_NAMES
+from raftcluster.internal.system.file_status import is_file, tree_without_links
+from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership import cleanup
 from raftcluster.membership.api import administer, facts_of, read
-from raftcluster.membership.destruction_recorder import DestructionRecorder
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.manifest_chain import signers
-from raftcluster.membership.manifests import majority
-from raftcluster.membership.removal import Quorum, check_nobody_away
-from raftcluster.membership.tombstone import Archive, DestructionStatement, find_tombstone
+from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.manifest_chain import signers
+from raftcluster.membership.trust.manifests import majority
 from raftcluster.storage.directory import DataDirectory, archive, refusals
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import Stream

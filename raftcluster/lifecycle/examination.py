@@ -18,9 +18,9 @@ from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.receipts import Evidence
 from raftcluster.consensus.recovery import Anchor, check_stores
 from raftcluster.errors import FrameError, StorageFailed
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import machine_record
-from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DataDirectory, damaged, read_object, refusals
 from raftcluster.storage.environment import peek

@@ -10,7 +10,7 @@ from typing import Final
 from raftcluster.errors import Refusal
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.lifecycle.bootstrap import firewall_record
-from raftcluster.membership.cleanup import is_marked
+from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.storage.directory import DataDirectory
 
 _REMEDY: Final = "turn it off once with nftables installed, as root or with CAP_NET_ADMIN"

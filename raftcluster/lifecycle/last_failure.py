@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.exception_texts import text_of
-from raftcluster.internal.launcher import lock_holder
+from raftcluster.internal.reporting.exception_texts import text_of
+from raftcluster.internal.system.launcher import lock_holder
 from raftcluster.storage.directory import DataDirectory, check_version, read_object, replace_file
 from raftcluster.storage.disk import CorruptData
 

@@ -22,14 +22,14 @@ from raftcluster.consensus.operations import Ring
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.extension import Extension
 from raftcluster.internal.arguments import check_not_async, invalid, to_names
-from raftcluster.internal.feature_gate import GatedMachine
-from raftcluster.internal.time_jumps import Perishable
+from raftcluster.internal.machines.feature_gate import GatedMachine
+from raftcluster.internal.timing.time_jumps import Perishable
 from raftcluster.leases.machine import LeaseMachine
 from raftcluster.lifecycle.machine_watch import MachineWatch, WatchedMachine
 from raftcluster.machine import REQUIRED, StateMachine
-from raftcluster.membership.features import ON_REQUEST, lacking
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.tables import FACTS, ClusterTables
+from raftcluster.membership.state.features import ON_REQUEST, lacking
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.tables import FACTS, ClusterTables
 from raftcluster.migration import PINS_FEATURE, Migration, is_migration, schemas_after, targets
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import check_table

@@ -31,9 +31,9 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Stora
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
-from raftcluster.internal.file_status import exists, is_symlink
-from raftcluster.internal.steps import Step
-from raftcluster.internal.volumes import SYSTEM_NAMES
+from raftcluster.internal.reporting.steps import Step
+from raftcluster.internal.system.file_status import exists, is_symlink
+from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
 from raftcluster.lifecycle.bootstrap import make_offer
 from raftcluster.lifecycle.examination import Part, examine
@@ -41,12 +41,12 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
-from raftcluster.membership.advice import MemberStanding
 from raftcluster.membership.joining.join import FormerMember, join
-from raftcluster.membership.keystore import UNNUMBERED, Keystore
-from raftcluster.membership.node_record import REJOINED, has_mail
-from raftcluster.membership.records import rejected
-from raftcluster.membership.stored_situation import stored_step
+from raftcluster.membership.joining.node_record import REJOINED, has_mail
+from raftcluster.membership.reporting.advice import MemberStanding
+from raftcluster.membership.reporting.stored_situation import stored_step
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import (
     BEFORE,

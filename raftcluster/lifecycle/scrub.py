@@ -17,7 +17,7 @@ from raftcluster.consensus import recovery, voter_set
 from raftcluster.consensus.entry_fields import COMMAND, INDEX
 from raftcluster.errors import DataVersion
 from raftcluster.internal.limits import SCAN_ROWS
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.offline import check_finished, replay
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
@@ -25,7 +25,7 @@ from raftcluster.lifecycle.machine_set import MachineSet, checkpoint_features
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import refuse_damaged
 from raftcluster.machine import ReadTables, StateMachine
-from raftcluster.membership.node_record import has_mail
+from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.migration import Migration, schemas_after
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.image import Image

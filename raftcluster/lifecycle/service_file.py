@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.hosts.installation import paths
-from raftcluster.internal.launcher import is_installed_for
-from raftcluster.internal.variables import without_comment
+from raftcluster.internal.system.launcher import is_installed_for
+from raftcluster.internal.system.variables import without_comment
 
 _ASSIGNMENT: Final = re.compile(
     r"""

@@ -19,18 +19,18 @@ from typing import Any, Final
 
 from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, StorageFailed
 from raftcluster.hosts.installation.paths import MARKS
-from raftcluster.internal import volumes
-from raftcluster.internal.file_status import exists
-from raftcluster.internal.launcher import UNIT, Launcher, lock_holder
-from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
+from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
+from raftcluster.internal.system import volumes
+from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.launcher import UNIT, Launcher, lock_holder
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.service_file import service_setting
-from raftcluster.membership.advice import MemberStanding, restore_backup
-from raftcluster.membership.reconciler import REMOVED
-from raftcluster.membership.stored_situation import stored_launcher, stored_step
+from raftcluster.membership.reconciliation.reconciler import REMOVED
+from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
+from raftcluster.membership.reporting.stored_situation import stored_launcher, stored_step
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DataDirectory, check_version
 from raftcluster.transport import sockets

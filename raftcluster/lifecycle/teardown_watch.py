@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from raftcluster.errors import MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.events.log import read_events
-from raftcluster.internal.file_status import exists
-from raftcluster.internal.volumes import own_names
-from raftcluster.membership.cleanup import MARKER
+from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.volumes import own_names
+from raftcluster.membership.teardown.cleanup import MARKER
 from raftcluster.storage.directory import DESTROYED
 
 POLL_SECONDS: Final = 0.2

@@ -2,7 +2,7 @@
 
 While there is no leader, it asks the hosts of the node's peers for the cluster's tombstone, which is signed and can
 therefore come from an untrusted source. A node of another cluster or another product on such a host answers as well
-(see `membership.tombstone.find_tombstone`).
+(see `membership.teardown.tombstone.find_tombstone`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.ports import Address, Peer
 

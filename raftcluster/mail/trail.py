@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.internal.machine_parts import NUMBER, put_number, read_number
+from raftcluster.internal.machines.machine_parts import NUMBER, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
 
 ACTS: Final = "acts"

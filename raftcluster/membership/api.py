@@ -18,20 +18,21 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
-from raftcluster.internal.repetitions import is_repetition
-from raftcluster.internal.request_ids import draws_one_id, exempt_from_once, outside_once
+from raftcluster.internal.retries.repetitions import is_repetition
+from raftcluster.internal.retries.request_ids import draws_one_id, exempt_from_once, outside_once
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.membership import audit_trail, roles
-from raftcluster.membership.audit_trail import MembershipChange, attributed
-from raftcluster.membership.data_loss import CountedFiles, check_nothing_lost, files_only_on
-from raftcluster.membership.features import Feature, listed
-from raftcluster.membership.member_commands import MAX_INVITED_ADDRESSES, RENAME_MEMBER
-from raftcluster.membership.preference import FEATURE as PREFERRED_LEADERS
-from raftcluster.membership.preference import read_preference
-from raftcluster.membership.product import FEATURE as RENAME_PRODUCT
-from raftcluster.membership.records import ClusterFacts, Invitation, Member, product_name, rejected
-from raftcluster.membership.removal import Quorum, check_nobody_away
-from raftcluster.membership.tables import ClusterTables, ClusterView, check_address, check_name
+from raftcluster.membership.changes import roles
+from raftcluster.membership.changes.data_loss import CountedFiles, check_nothing_lost, files_only_on
+from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.state import audit_trail
+from raftcluster.membership.state.audit_trail import MembershipChange, attributed
+from raftcluster.membership.state.features import Feature, listed
+from raftcluster.membership.state.member_commands import MAX_INVITED_ADDRESSES, RENAME_MEMBER
+from raftcluster.membership.state.preference import FEATURE as PREFERRED_LEADERS
+from raftcluster.membership.state.preference import read_preference
+from raftcluster.membership.state.product import FEATURE as RENAME_PRODUCT
+from raftcluster.membership.state.records import ClusterFacts, Invitation, Member, product_name, rejected
+from raftcluster.membership.state.tables import ClusterTables, ClusterView, check_address, check_name
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
@@ -125,14 +126,14 @@ class Members:
     def features(self) -> list_[Feature]:
         """Return the features that are enabled or that any member has reported, sorted by name.
 
-        See `membership.features` for how features work.
+        See `membership.state.features` for how features work.
         """
         return listed(read(self._host))
 
     afeatures = twin(features)
 
     def enable_feature(self, name: str, *, deadline: float = FEATURE_TIMEOUT) -> None:
-        """Ask all members to support a feature, and wait until it is enabled (see `membership.features`).
+        """Ask all members to support a feature, and wait until it is enabled (see `membership.state.features`).
 
         Args:
             name: The name of the feature.
@@ -200,7 +201,7 @@ class Members:
         """Rename the cluster's product. `product` has the form `"name"` or `"name/version"`.
 
         Afterward, restart the nodes one by one with the new `product`. Both names are valid until the last node has
-        been restarted (see `membership.product`). The call is idempotent.
+        been restarted (see `membership.state.product`). The call is idempotent.
 
         Raises:
             Rejected: A member runs a version without this method (code `feature-missing`), some members still run
@@ -366,7 +367,7 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Member:
-        """Make a member a voter or an observer, and wait for the change to complete (see `membership.roles`).
+        """Make a member a voter or an observer, and wait for the change to complete (see `membership.changes.roles`).
 
         The member keeps its data and keeps running. A voter that becomes an observer may be down, or be the leader.
 
@@ -431,7 +432,7 @@ class Members:
         reason: str = "",
         author: str = "",
     ) -> Member:
-        """Remove a member from the cluster, and wait for the removal to complete (see `membership.removal`).
+        """Remove a member from the cluster, and wait for the removal to complete (see `membership.changes.removal`).
 
         The member may be down, or be the leader. Its node stops when it learns of the removal, and will not start until
         it has joined again.

@@ -19,22 +19,23 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.arguments import is_address, to_names
-from raftcluster.internal.file_status import is_file
 from raftcluster.internal.host import Host
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.system.file_status import is_file
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.membership import manifest_chain, roles
 from raftcluster.membership.api import MACHINE, Members, administer, facts_of, read, unfounded
-from raftcluster.membership.audit_trail import attributed
-from raftcluster.membership.decisions import renewal_reason
-from raftcluster.membership.features import lacking
+from raftcluster.membership.changes import roles
+from raftcluster.membership.changes.removal import Quorum, check_nobody_away
 from raftcluster.membership.joining.admission import Admission, generation_progress
 from raftcluster.membership.joining.join import read_request
-from raftcluster.membership.keystore import Keystore, StoredTrust
-from raftcluster.membership.manifests import ManifestLink
-from raftcluster.membership.records import Generation, differences, rejected
-from raftcluster.membership.removal import Quorum, check_nobody_away
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.reconciliation.decisions import renewal_reason
+from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.features import lacking
+from raftcluster.membership.state.records import Generation, differences, rejected
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.keystore import Keystore, StoredTrust
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.migration import targets
 from raftcluster.storage.directory import DataDirectory, files_below
 from raftcluster.transport.certificates import (

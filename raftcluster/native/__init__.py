@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar, cast
 
 from raftcluster.internal.arguments import to_switch
-from raftcluster.internal.variables import read_variable
+from raftcluster.internal.system.variables import read_variable
 from raftcluster.native.sources import checksum
 
 VARIABLE: Final = "RAFTCLUSTER_EXTENSION"

@@ -13,7 +13,7 @@ from typing import Any, Final
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport.ports import Links
 
 ARBITER_LOOK_SECONDS: Final = 0.5

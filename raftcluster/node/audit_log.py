@@ -14,7 +14,7 @@ from typing import Final
 from raftcluster.config.audit import ConfigTrail
 from raftcluster.events.audit import Audited, AuditTrail
 from raftcluster.internal.host import Host
-from raftcluster.membership.audit import ClusterTrail
+from raftcluster.membership.reporting.audit import ClusterTrail
 
 CORE_TRAILS: Final = (ClusterTrail(), ConfigTrail())
 

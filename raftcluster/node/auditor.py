@@ -22,15 +22,15 @@ from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.hosts.installation import artefact
-from raftcluster.internal.background import Background
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import Host
-from raftcluster.internal.jobs import Job
 from raftcluster.internal.limits import REFUSAL_LOG_SECONDS
-from raftcluster.internal.supervision import Supervision
-from raftcluster.membership.change_events import ObservedCluster, changes
-from raftcluster.membership.reconciler import GENESIS
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.internal.system.file_status import exists
+from raftcluster.membership.reconciliation.reconciler import GENESIS
+from raftcluster.membership.reporting.change_events import ObservedCluster, changes
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.node.change_feed import ChangeFeed, keep_progress
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.transport.ports import Address

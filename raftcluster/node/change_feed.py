@@ -15,8 +15,8 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
+from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.host import Host
-from raftcluster.internal.jobs import Job
 from raftcluster.storage.directory import DataDirectory
 
 log = logging.getLogger("raftcluster.events")

@@ -18,11 +18,11 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDetectorPorts
 from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableComparer
 from raftcluster.errors import Excluded, StorageRefusal
-from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.lifecycle.examination import Part, read_evidence
-from raftcluster.membership.advice import MemberStanding
-from raftcluster.membership.stored_situation import stored_step
-from raftcluster.membership.tables import ClusterTables
+from raftcluster.membership.reporting.advice import MemberStanding
+from raftcluster.membership.reporting.stored_situation import stored_step
+from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.sector_file import SectorFile
 

@@ -14,7 +14,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.events.audit import AuditTrail
 from raftcluster.extension import CheckCounts, ExtendedNode, Extension, Histogram, Metric, NodeContext, StreamService
-from raftcluster.internal.feature_gate import GatedMachine
+from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.node import hook_answers
 from raftcluster.node.alarms.catalogue import KINDS
 from raftcluster.node.hook import Hook, is_in_hook

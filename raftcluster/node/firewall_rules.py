@@ -13,11 +13,11 @@ from raftcluster.hosts.firewall.table import table_name
 from raftcluster.internal.arguments import host_of
 from raftcluster.internal.host import Host
 from raftcluster.lifecycle.forming.roster import Roster
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.records import Invitation, Member
-from raftcluster.membership.recovery_statement import given_up_members
-from raftcluster.membership.tables import ClusterTables, ClusterView
-from raftcluster.membership.tombstone import archives
+from raftcluster.membership.state.records import Invitation, Member
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.teardown.tombstone import archives
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.recovery_statement import given_up_members
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address, Links

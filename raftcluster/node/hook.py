@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal.concurrency.supervision import allowing_sigpipe
+from raftcluster.internal.concurrency.threads import has_result, run_on_thread
 from raftcluster.internal.own_state import reading_own_state
-from raftcluster.internal.supervision import allowing_sigpipe
-from raftcluster.internal.threads import has_result, run_on_thread
 from raftcluster.node.hook_answers import WrongAnswerError
 
 log = logging.getLogger("raftcluster.node")

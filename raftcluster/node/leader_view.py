@@ -10,7 +10,7 @@ from typing import Final
 
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.tables import ClusterView
 
 log = logging.getLogger("raftcluster.node")
 

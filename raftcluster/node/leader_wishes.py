@@ -6,8 +6,8 @@ from typing import Final
 
 from raftcluster.consensus.placement import Wishes
 from raftcluster.machine import ReadTables
-from raftcluster.membership import audit_trail
-from raftcluster.membership.preference import read_preference
+from raftcluster.membership.state import audit_trail
+from raftcluster.membership.state.preference import read_preference
 
 HOLD_SECONDS: Final = 15 * 60.0
 """How long leadership stays put after a manual transfer, even if another member is closer or preferred."""

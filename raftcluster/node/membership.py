@@ -11,21 +11,21 @@ from raftcluster.extension import RecordedFiles
 from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.installation import installed_software
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.forming.inviter import Inviter
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
-from raftcluster.membership import address_change
-from raftcluster.membership.advice import MemberStanding, Outsider
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
-from raftcluster.membership.destruction_recorder import DestructionRecorder
+from raftcluster.membership.changes import address_change
 from raftcluster.membership.joining.admission import Admission
-from raftcluster.membership.reconciler import Reconciler, check_not_removed, mark_removed
-from raftcluster.membership.recovery_statement import PrevailingHost, RecoveryInquiry
-from raftcluster.membership.tables import ClusterView
-from raftcluster.membership.tombstone import Archive
+from raftcluster.membership.reconciliation.reconciler import Reconciler, check_not_removed, mark_removed
+from raftcluster.membership.reporting.advice import MemberStanding, Outsider
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.teardown.tombstone import Archive
+from raftcluster.membership.trust.recovery_statement import PrevailingHost, RecoveryInquiry
 from raftcluster.node.firewall_rules import firewall_reconciler, invitation_resolver
 from raftcluster.node.replication import Replication
 from raftcluster.node.storage import NodeStorage

@@ -11,7 +11,8 @@ from typing import Any, Final, cast
 
 from raftcluster.consensus.receipts import Receipt
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal import fan_out, round_trips
+from raftcluster.internal.concurrency import fan_out
+from raftcluster.internal.timing import round_trips
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 from raftcluster.node.extensions import Extensions
 from raftcluster.status import ClusterOverview, NodeStatus, OverviewRow, Presence

@@ -13,7 +13,7 @@ from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop, StopOutcome
 
 log = logging.getLogger("raftcluster.cluster")

@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.voter_set import VoterChange
-from raftcluster.membership.records import Member
-from raftcluster.membership.tables import ClusterTables
+from raftcluster.membership.state.records import Member
+from raftcluster.membership.state.tables import ClusterTables
 
 MESSAGE: Final = "planned_stop"
 """The message type of this protocol. Its `step` field is `stopping`, `confirmed` or `back`."""

@@ -20,10 +20,10 @@ from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.examination import has_run
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.node_record import REJOINED, has_mail, mail_field
-from raftcluster.membership.recovery_statement import public_statement
-from raftcluster.membership.tables import ClusterTables
+from raftcluster.membership.joining.node_record import REJOINED, has_mail, mail_field
+from raftcluster.membership.state.tables import ClusterTables
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.recovery_statement import public_statement
 from raftcluster.migration import is_migration
 from raftcluster.node import time_jump
 from raftcluster.node.arbiter import arbiter_hello

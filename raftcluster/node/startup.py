@@ -13,10 +13,10 @@ from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.errors import Refusal
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.examination import STARTED, has_run
-from raftcluster.membership import creation
-from raftcluster.membership.features import ASSUMED
-from raftcluster.membership.reconciler import check_not_removed
-from raftcluster.membership.records import ClusterFacts, product_name
+from raftcluster.membership.joining import creation
+from raftcluster.membership.reconciliation.reconciler import check_not_removed
+from raftcluster.membership.state.features import ASSUMED
+from raftcluster.membership.state.records import ClusterFacts, product_name
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.storage import modes
 from raftcluster.storage.directory import DataDirectory

@@ -8,7 +8,7 @@ from typing import Any
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError
-from raftcluster.membership.records import Member
+from raftcluster.membership.state.records import Member
 from raftcluster.status import MemberRow, ReplicaStatus, Role
 from raftcluster.transport.ports import LinkInfo
 

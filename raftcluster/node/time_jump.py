@@ -8,8 +8,8 @@ from functools import partial
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.internal.machine_parts import NUMBER
-from raftcluster.internal.time_jumps import (
+from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.timing.time_jumps import (
     BELIEVED_MS,
     Perishable,
     believed_ms,
@@ -18,7 +18,7 @@ from raftcluster.internal.time_jumps import (
     unconfirmed_ms,
 )
 from raftcluster.leases import machine as leases
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
 
 log = logging.getLogger("raftcluster.node")
 

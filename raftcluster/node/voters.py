@@ -9,10 +9,10 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.errors import Unavailable
-from raftcluster.membership.reconciler import VoterStatus
-from raftcluster.membership.records import rejected
-from raftcluster.membership.removal import Quorum
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.reconciliation.reconciler import VoterStatus
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.state.tables import ClusterView
 from raftcluster.node import time_jump
 from raftcluster.transport.certificates import BACKDATED
 

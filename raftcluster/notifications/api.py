@@ -11,8 +11,8 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.machine_parts import milliseconds
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.notifications.machine import (

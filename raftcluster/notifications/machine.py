@@ -34,9 +34,9 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.feature_gate import GatedMachine
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.machine_parts import (
+from raftcluster.internal.machines.feature_gate import GatedMachine
+from raftcluster.internal.machines.machine_parts import (
     NUMBER,
     STATE,
     check_counter,

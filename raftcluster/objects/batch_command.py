@@ -26,9 +26,9 @@ from typing import Any, Final
 from raftcluster.codec import Value, pack
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.confinement import HOST_FAULTS
-from raftcluster.internal.feature_gate import CORE_FEATURES
-from raftcluster.internal.machine_parts import stored_texts
+from raftcluster.internal.machines.confinement import HOST_FAULTS
+from raftcluster.internal.machines.feature_gate import CORE_FEATURES
+from raftcluster.internal.machines.machine_parts import stored_texts
 from raftcluster.objects.encoding import Encoding
 from raftcluster.objects.methods import Signature
 

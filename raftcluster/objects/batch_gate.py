@@ -9,8 +9,8 @@ from typing import Final, Protocol
 
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.concurrency.supervision import SupervisedPart
 from raftcluster.internal.host import Proposal
-from raftcluster.internal.supervision import SupervisedPart
 from raftcluster.objects.batch_command import FEATURE
 
 Submit = Callable[[Proposal], None]

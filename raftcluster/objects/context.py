@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final, Protocol
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import RaftclusterError, Rejected
-from raftcluster.internal.confinement import HOST_FAULTS, note_fault
+from raftcluster.internal.machines.confinement import HOST_FAULTS, note_fault
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.objects.batch import Sender
 from raftcluster.objects.rows import ObjectRows, Page

@@ -28,7 +28,7 @@ from raftcluster.codec import pack
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.completions import complete
 from raftcluster.internal.waiting.lines import POLL_SECONDS, Outlook
 from raftcluster.objects.definition import NOT_ENABLED

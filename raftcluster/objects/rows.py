@@ -28,9 +28,9 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import pack, unpack
 from raftcluster.internal import limits
-from raftcluster.internal.backward_scan import scan_back
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import Tables
 from raftcluster.objects.keys import decode_key
 

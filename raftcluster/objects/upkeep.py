@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog
 from raftcluster.objects.definition import ANNOUNCE, SWEEP, Definition

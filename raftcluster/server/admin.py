@@ -32,7 +32,7 @@ from raftcluster.calls.results import (
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.leases.remote import RemoteLeases
 from raftcluster.lifecycle.backup.file import save_and_verify
 from raftcluster.server.access import choose_socket

@@ -64,11 +64,11 @@ from raftcluster.errors import (
     Unavailable,
 )
 from raftcluster.internal import limits
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.request_ids import check_request_id, ids_within, run_repetition
-from raftcluster.internal.supervision import Supervision
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.retries.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.waiting.aio import (
     AsyncIteration,
     LoopThread,

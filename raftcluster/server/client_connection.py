@@ -43,7 +43,8 @@ from raftcluster.calls.protocol import (
 )
 from raftcluster.codec import Value, unpack
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError
-from raftcluster.internal import forks, limits
+from raftcluster.internal import limits
+from raftcluster.internal.system import forks
 from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, RefusedCall
 from raftcluster.transport import sockets
 

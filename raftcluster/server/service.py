@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 from raftcluster.calls.call import Right
 from raftcluster.errors import Refusal, Unavailable
-from raftcluster.internal import malloc
 from raftcluster.internal.arguments import to_address
+from raftcluster.internal.system import malloc
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark

@@ -13,10 +13,11 @@ from raftcluster.calls.remote_lines import RemoteLines
 from raftcluster.codec import Value
 from raftcluster.config.worker import WorkerConfig
 from raftcluster.errors import Unavailable
-from raftcluster.internal import forks, limits
+from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.host import Completion
-from raftcluster.internal.request_ids import from_uuid
+from raftcluster.internal.retries.request_ids import from_uuid
+from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers
 from raftcluster.internal.waiting.leaders import LeaderCallback
 from raftcluster.leases import machine as lease

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raftcluster.consensus.operations import Ring
 from raftcluster.events.log import read_events
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.objects import rows
 from raftcluster.verification.report import DIFFERENT, VerificationReport
 

@@ -23,11 +23,11 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.system.file_status import exists
 from raftcluster.machine import StateMachine
-from raftcluster.membership import creation
+from raftcluster.membership.joining import creation
 from raftcluster.migration import Migration
 from raftcluster.node.surroundings import Surroundings
 from raftcluster.objects import Replicated

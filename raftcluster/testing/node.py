@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from raftcluster.assembly.node import Node
 from raftcluster.consensus.replica import Replica
-from raftcluster.membership.features import reportable
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.features import reportable
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.node.surroundings import Surroundings
 from raftcluster.transport.certificates import Minted, issue
 

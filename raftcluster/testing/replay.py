@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value, unpack, unpack_items
 from raftcluster.consensus import operations
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.objects.batch_command import calls_in, is_batch, method_of
 from raftcluster.testing.agreement import describe_table
 from raftcluster.testing.recording import MachineCall, Recording

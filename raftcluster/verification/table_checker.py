@@ -20,7 +20,7 @@ from raftcluster.codec import Value
 from raftcluster.consensus.operations import Ring
 from raftcluster.errors import RaftclusterError, StorageFailed, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.machine import Inspectable, StateMachine
 from raftcluster.storage.digest import Ranges

@@ -17,7 +17,8 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from raftcluster.internal import fan_out, limits
+from raftcluster.internal import limits
+from raftcluster.internal.concurrency import fan_out
 from raftcluster.storage.ports import TABLE_NAME
 from raftcluster.transport.ports import MessageStream
 from raftcluster.verification.answer import Answer, KeyRange

@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from raftcluster.internal.jobs import QUIET_SECONDS
+from raftcluster.internal.concurrency.jobs import QUIET_SECONDS
 from tests.alarms.faults import Case
 from tests.alarms.sites import Site
 

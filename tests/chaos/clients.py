@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from raftcluster import Envelope, Node, NodeHealth
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.request_ids import once
+from raftcluster.internal.retries.request_ids import once
 from raftcluster.internal.waiting.aio import Iteration
 from raftcluster.leases.holder import Lease
 from raftcluster.leases.machine import LeaseLost

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.internal.launcher import Launcher
-from raftcluster.internal.steps import simple_step
+from raftcluster.internal.reporting.steps import simple_step
+from raftcluster.internal.system.launcher import Launcher
 from tests.chaos.stories.events import Events
 from tests.chaos.stories.rules import Rule
 from tests.chaos.stories.runner import Failure, shrink

@@ -13,7 +13,8 @@ import pytest
 
 import raftcluster
 from raftcluster import AddressInUse, Service
-from raftcluster.internal import launcher, limits, volumes
+from raftcluster.internal import limits
+from raftcluster.internal.system import launcher, volumes
 from raftcluster.status import NextStep
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.testing import Cluster

@@ -23,8 +23,8 @@ from raftcluster.cli.records import AUDIT_COLUMNS
 from raftcluster.codec import unpack
 from raftcluster.errors import OutcomeUnknown, StorageFull, Unavailable
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
-from raftcluster.membership.creation import init
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.joining.creation import init
+from raftcluster.membership.state.tables import ClusterView
 from raftcluster.server.call_server import ControlServer
 from tests.support.local_node import LocalNode
 

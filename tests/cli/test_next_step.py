@@ -17,8 +17,8 @@ from raftcluster import Excluded, Node, Removed, Service
 from raftcluster.consensus.receipts import ROLLED_BACK
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership import recovery_statement
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust import recovery_statement
 from raftcluster.status import AlternativeRow, NextStep
 from tests.support.clusters import joined
 from tests.support.commands import run

@@ -33,7 +33,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     (tmp_path / "till.py").write_text(PROGRAM)
     (tmp_path / "default").write_text(f"RAFTCLUSTER_APP={tmp_path}/till.py:app  # the shop\n")
     monkeypatch.setattr(paths, "OPTIONS", str(tmp_path / "default"))
-    monkeypatch.setattr("raftcluster.internal.launcher.DIRECTORY", str(tmp_path / "node"))
+    monkeypatch.setattr("raftcluster.internal.system.launcher.DIRECTORY", str(tmp_path / "node"))
     monkeypatch.setattr(sys, "path", list(sys.path))
     yield tmp_path / "default"
     sys.modules.pop("till", None)

@@ -16,7 +16,7 @@ from raftcluster import native
 from raftcluster.cli.main import main
 from raftcluster.cli.serve import _cluster_name, _wants_firewall, serve
 from raftcluster.cli.variables import find_mistakes
-from raftcluster.internal.variables import without_comment
+from raftcluster.internal.system.variables import without_comment
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from tests.support import commands

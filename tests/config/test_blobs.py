@@ -22,7 +22,7 @@ from raftcluster.config.machine import ConfigMachine
 from raftcluster.config.rules import CyclicValue, InvalidValue, RevisionMismatch, ValueTooLarge
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from tests.support.local_host import LocalHost, MemoryRows
 
 LARGE = 600_000

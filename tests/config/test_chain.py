@@ -17,7 +17,7 @@ from raftcluster.config.api import Config
 from raftcluster.config.change_chain import ProofPosition, prove, read_proof
 from raftcluster.config.machine import CHANGES, HEAD, HISTORY, KEPT, VALUES, ConfigMachine, digest_of
 from raftcluster.internal import limits
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER
 from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 
 

@@ -14,9 +14,9 @@ from raftcluster.codec import Value, pack
 from raftcluster.consensus.operations import DONE, UNKNOWN, Operation, encode_entry
 from raftcluster.consensus.outbox import Outbox
 from raftcluster.errors import Rejected
-from raftcluster.internal.feature_gate import GatedMachine
+from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.machine import Tables
-from raftcluster.membership.machine import ClusterMachine
+from raftcluster.membership.state.machine import ClusterMachine
 from tests.fuzz.commands import Node
 from tests.fuzz.surfaces.cluster import GENESIS
 

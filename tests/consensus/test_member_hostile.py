@@ -23,7 +23,7 @@ from raftcluster.consensus.messages import TERM_LEAP
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
-from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.ports import Identity
 from tests.support.clusters import Cluster

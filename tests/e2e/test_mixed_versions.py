@@ -22,7 +22,7 @@ import pytest
 from raftcluster import Node
 from raftcluster.internal.host import PRODUCT
 from raftcluster.mail.greylist.machine.settings import ANY_DELAY
-from raftcluster.membership.address_change import readdress
+from raftcluster.membership.changes.address_change import readdress
 from raftcluster.membership.joining import join
 from raftcluster.transport.connect import NoReverseLink
 from tests.released import held_mail, member, replicated

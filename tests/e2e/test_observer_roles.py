@@ -9,7 +9,7 @@ import pytest
 import raftcluster
 from raftcluster import Node, backup
 from raftcluster.errors import Rejected
-from raftcluster.membership import roles
+from raftcluster.membership.changes import roles
 from tests.support import commands
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually, free_ports

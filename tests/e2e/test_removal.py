@@ -14,7 +14,7 @@ import pytest
 
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.paths import FILES, MARKS, OPTIONS, HostPaths
-from raftcluster.membership.cleanup import MARKER
+from raftcluster.membership.teardown.cleanup import MARKER
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, bare, traces
 from tests.support.helpers import eventually

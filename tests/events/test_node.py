@@ -14,7 +14,7 @@ from raftcluster import Node
 from raftcluster.cli.main import main
 from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.events import log
-from raftcluster.internal.background import UNTIL_WOKEN
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN
 from raftcluster.node.auditor import Auditor
 from tests.support.helpers import eventually, free_ports
 

@@ -9,8 +9,8 @@ import json
 from pathlib import Path
 from typing import Final
 
-from raftcluster.membership.manifests import MANIFEST, Manifest, ManifestLink, endorsed
-from raftcluster.membership.recovery_statement import RecoveryStatement
+from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestLink, endorsed
+from raftcluster.membership.trust.recovery_statement import RecoveryStatement
 from raftcluster.transport import certificates
 from raftcluster.transport.certificates import Token
 

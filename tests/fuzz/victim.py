@@ -17,7 +17,7 @@ from raftcluster.errors import FrameError
 from raftcluster.leases.machine import LeaseMachine
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
-from raftcluster.membership.machine import ClusterMachine
+from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.notifications.machine import NotificationsMachine
 from raftcluster.storage.ports import Entry, LogImage
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables

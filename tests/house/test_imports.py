@@ -18,10 +18,10 @@ PURE_MODULES = (
     "raftcluster.internal.limits",
     "raftcluster.codec",
     "raftcluster.machine",
-    "raftcluster.internal.feature_gate",
+    "raftcluster.internal.machines.feature_gate",
     "raftcluster.migration",
     "raftcluster.status",
-    "raftcluster.internal.machine_parts",
+    "raftcluster.internal.machines.machine_parts",
     "raftcluster.mail.trail",
 )
 PURE_STDLIB = frozenset(
@@ -35,7 +35,7 @@ STATE_MACHINES = {
     "raftcluster.mail.greylist.lists.machine": "raftcluster.mail.greylist",
     "raftcluster.mail.greylist.machine": "raftcluster.mail.greylist",
     "raftcluster.mail.quarantine.machine": "raftcluster.mail.quarantine",
-    "raftcluster.membership.machine": "raftcluster.membership",
+    "raftcluster.membership.state.machine": "raftcluster.membership",
     "raftcluster.notifications.machine": "raftcluster.notifications",
 }
 """Each state machine, with its package. Its results must be equal on every node, so it is pure, and so is all that it
@@ -169,13 +169,13 @@ def test_each_check_can_fail(check: Check, path: str, source: str) -> None:
 
 def test_modules_used_by_a_state_machine_must_be_pure_too() -> None:
     sources = {
-        "raftcluster/membership/machine.py": "from raftcluster.membership.tables import put",
-        "raftcluster/membership/tables.py": "from raftcluster.membership import records",
-        "raftcluster/membership/records.py": "import secrets",
-        "raftcluster/membership/reconciler.py": "import secrets",
+        "raftcluster/membership/state/machine.py": "from raftcluster.membership.state.tables import put",
+        "raftcluster/membership/state/tables.py": "from raftcluster.membership.state import records",
+        "raftcluster/membership/state/records.py": "import secrets",
+        "raftcluster/membership/reconciliation/reconciler.py": "import secrets",
     }
     assert list(impure_imports(Library(sources))) == [
-        "raftcluster.membership.records must be pure, but imports secrets"
+        "raftcluster.membership.state.records must be pure, but imports secrets"
     ]
 
 

@@ -40,7 +40,7 @@ def test_a_simple_queue_gets_its_timeout_only_from_get_within() -> None:
 
 
 def test_pathlib_is_not_asked_whether_a_file_is_there() -> None:
-    """From Python 3.14 on, it takes every error for a missing file. Use `raftcluster.internal.file_status`."""
+    """From Python 3.14 on, it takes every error for a missing file. Use `raftcluster.internal.system.file_status`."""
     names = "(exists|is_dir|is_file|is_socket|is_symlink)"
     question = re.compile(rf"\.{names}\(\)|Path\.{names}\b")
     asking = [path for path, text in checkout.sources(*checkout.LIBRARY).items() if question.search(text)]

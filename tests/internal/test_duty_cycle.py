@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.throttling.duty_cycle import rest_after
 
 
 @given(step=st.floats(0.000_001, 100), share=st.floats(0.001, 1))

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from raftcluster.internal import fan_out
+from raftcluster.internal.concurrency import fan_out
 from tests.support.helpers import eventually, no_more_threads
 
 

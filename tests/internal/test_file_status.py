@@ -6,7 +6,7 @@ import stat
 
 import pytest
 
-from raftcluster.internal import file_status
+from raftcluster.internal.system import file_status
 
 pytestmark = pytest.mark.parametrize("question", ["exists", "is_dir", "is_file", "is_socket", "is_symlink"])
 

@@ -8,7 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.errors import StorageFailed
-from raftcluster.internal.jobs import FAILING_SECONDS, FAILURES, HANG_SECONDS, PROBE_SECONDS, QUIET_SECONDS, Job, Jobs
+from raftcluster.internal.concurrency.jobs import (
+    FAILING_SECONDS,
+    FAILURES,
+    HANG_SECONDS,
+    PROBE_SECONDS,
+    QUIET_SECONDS,
+    Job,
+    Jobs,
+)
 
 
 @given(st.lists(st.sampled_from(["failure", "failure", "success", 1.0, 4.0, 1000.0])))

@@ -12,7 +12,8 @@ import weakref
 from contextlib import closing
 from pathlib import Path
 
-from raftcluster.internal import limits, malloc
+from raftcluster.internal import limits
+from raftcluster.internal.system import malloc
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 
 BLOCK_BYTES = 64 * 1024  # from an arena, not mapped by itself
@@ -131,7 +132,8 @@ def test_large_blocks_go_back_whatever_lies_behind_them() -> None:
 
 ENTRIES = """
 import resource
-from raftcluster.internal import limits, malloc
+from raftcluster.internal import limits
+from raftcluster.internal.system import malloc
 malloc.lean()
 before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
 for _ in range(100):

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from raftcluster.internal.reading import Reading
+from raftcluster.internal.concurrency.reading import Reading
 
 
 def test_an_exit_on_the_thread_does_not_end_the_event_loop():

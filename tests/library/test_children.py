@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster.internal.supervision import SupervisedPart, allowing_sigpipe
+from raftcluster.internal.concurrency.supervision import SupervisedPart, allowing_sigpipe
 from raftcluster.node.alarms.outlets import run_command
 from raftcluster.node.hook import Hook
 from raftcluster.testing import Cluster

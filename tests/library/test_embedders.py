@@ -16,8 +16,8 @@ import pytest
 
 import raftcluster
 from raftcluster import Migration, Node, Refusal, Rejected, Service, Worker
-from raftcluster.internal import malloc
-from raftcluster.membership import promotion
+from raftcluster.internal.system import malloc
+from raftcluster.membership.changes import promotion
 from raftcluster.node import node as node_node
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import eventually, free_ports

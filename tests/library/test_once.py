@@ -15,7 +15,7 @@ from queue import SimpleQueue
 import pytest
 
 from raftcluster import LeaseHeld, Node, Rejected, Worker, once
-from raftcluster.internal import request_ids
+from raftcluster.internal.retries import request_ids
 from raftcluster.objects import Counter, Queue
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually

@@ -12,7 +12,7 @@ from raftcluster.leases.machine import LeaseMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import QuarantineMachine
-from raftcluster.membership.machine import ClusterMachine
+from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.notifications.machine import NotificationsMachine
 from tests.support.cluster_world import GENESIS
 from tests.support.local_host import LocalHost

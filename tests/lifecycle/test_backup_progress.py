@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import raftcluster
 from raftcluster import Client, Service
-from raftcluster.internal import progress
+from raftcluster.internal.throttling import progress
 from tests.support.helpers import free_ports
 
 

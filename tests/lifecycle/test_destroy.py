@@ -16,8 +16,8 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import RaftclusterError, Refusal, Rejected
-from raftcluster.membership import decisions
-from raftcluster.membership.tombstone import Archive, Tombstone
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import archive
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter

@@ -14,7 +14,7 @@ import pytest
 
 import raftcluster
 from raftcluster.internal import failpoints
-from raftcluster.membership.cleanup import MARKER
+from raftcluster.membership.teardown.cleanup import MARKER
 from tests.support.crashes import deaths
 from tests.support.crashes.cluster import CrashingCluster, places
 from tests.support.helpers import SEED, eventually

@@ -23,8 +23,8 @@ import raftcluster
 from raftcluster import Refusal, Rejected, Roster, Service, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter, protocol
-from raftcluster.membership import recovery_statement
 from raftcluster.membership.joining import join
+from raftcluster.membership.trust import recovery_statement
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import ROSTER

@@ -15,7 +15,7 @@ import raftcluster
 from raftcluster import Node, Rejected, Unavailable, backup
 from raftcluster.mail.quarantine.copies import census
 from raftcluster.mail.quarantine.copies.copies import Copies
-from raftcluster.membership.recovery_statement import RecoveryInquiry
+from raftcluster.membership.trust.recovery_statement import RecoveryInquiry
 from tests.mail.quarantine.test_backup import HOLDING, file_of, hold, message
 from tests.support.clusters import Cluster
 from tests.support.commands import run
@@ -135,7 +135,7 @@ def test_a_second_recovery_is_refused_while_the_first_one_is_unknown_here(tmp_pa
 def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """mx0 has stopped first, and is recovered. mx1, which went on alone and held a message, is back."""
     monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))
-    monkeypatch.setattr("raftcluster.membership.recovery_statement.RETRY_INTERVAL", 0.5)
+    monkeypatch.setattr("raftcluster.membership.trust.recovery_statement.RETRY_INTERVAL", 0.5)
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
         assert cluster.nodes[0].give_up_vote()
         cluster.stop(0)

@@ -21,7 +21,7 @@ from raftcluster.codec import Value
 from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import CORE_FEATURES
+from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.storage.log import NEXT
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter

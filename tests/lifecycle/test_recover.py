@@ -19,9 +19,9 @@ from raftcluster import Node, backup
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import LinkRefused, Rejected, StorageFailed, StorageFull, StorageRefusal, Unavailable
 from raftcluster.lifecycle.backup.offline import StoppedNode
-from raftcluster.membership import decisions
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.recovery_statement import RecoveryInquiry, RecoveryStatement
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.recovery_statement import RecoveryInquiry, RecoveryStatement
 from raftcluster.storage import segment
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.log import LogStore
@@ -37,7 +37,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
 @pytest.fixture(autouse=True)
 def quick_inquiry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))
-    monkeypatch.setattr("raftcluster.membership.recovery_statement.RETRY_INTERVAL", 0.5)
+    monkeypatch.setattr("raftcluster.membership.trust.recovery_statement.RETRY_INTERVAL", 0.5)
 
 
 class Lost:

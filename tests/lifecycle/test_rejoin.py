@@ -21,11 +21,12 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.own_state import reading_own_state
-from raftcluster.membership import decisions, generations
-from raftcluster.membership.actions import Action, NodeState
 from raftcluster.membership.joining import join_protocol
-from raftcluster.membership.records import Generation
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.reconciliation.actions import Action, NodeState
+from raftcluster.membership.state.records import Generation
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust import generations
 from raftcluster.storage.directory import files_below
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter

@@ -36,7 +36,7 @@ def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for name, old, new in (
         ("internal/version.py", VERSION, NEWER_VERSION),
         (
-            "internal/feature_gate.py",
+            "internal/machines/feature_gate.py",
             '"raftcluster.migrations": [],',
             f'"{FEATURE}": [], "raftcluster.migrations": [],',
         ),

@@ -11,10 +11,10 @@ from raftcluster.codec import unpack
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
-from raftcluster.membership.creation import init
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.reconciler import GENESIS
-from raftcluster.membership.removal import Quorum
+from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.joining.creation import init
+from raftcluster.membership.reconciliation.reconciler import GENESIS
+from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.transport.certificates import Token, certificate_hash
 from tests.support.cluster_world import joined_by
 from tests.support.local_host import LocalHost

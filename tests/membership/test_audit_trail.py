@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.membership import audit_trail
-from raftcluster.membership.audit_trail import ITSELF, MembershipChange, attributed
-from raftcluster.membership.generations import COLLECT_TIMEOUT_MS
-from raftcluster.membership.machine import COMMANDS
-from raftcluster.membership.records import SCHEMA
+from raftcluster.membership.state import audit_trail
+from raftcluster.membership.state.audit_trail import ITSELF, MembershipChange, attributed
+from raftcluster.membership.state.machine import COMMANDS
+from raftcluster.membership.state.records import SCHEMA
+from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from tests.support.cluster_log import Log, genesis, pin
 
 FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]

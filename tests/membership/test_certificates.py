@@ -17,10 +17,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftcluster.codec import unpack
 from raftcluster.errors import Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.membership.certs import verify
-from raftcluster.membership.generations import MAX_ASLEEP_MS, RETIRE_TIMEOUT_MS, SWITCH_TIMEOUT_MS, TRUST_TIMEOUT_MS
 from raftcluster.membership.joining.join import Joined, Offer, import_bundle, join, write_bundle, write_request
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust.generations import (
+    MAX_ASLEEP_MS,
+    RETIRE_TIMEOUT_MS,
+    SWITCH_TIMEOUT_MS,
+    TRUST_TIMEOUT_MS,
+)
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.mesh import Mesh

@@ -24,13 +24,13 @@ from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import Content, QuarantineMachine
-from raftcluster.membership import audit_trail
-from raftcluster.membership.audit_trail import attributed
-from raftcluster.membership.change_events import Change, ObservedCluster, changes
-from raftcluster.membership.creation import init
-from raftcluster.membership.generations import expected_manifest
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.joining.creation import init
+from raftcluster.membership.reporting.change_events import Change, ObservedCluster, changes
+from raftcluster.membership.state import audit_trail
+from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.trust.generations import expected_manifest
 from raftcluster.node import auditor
 from raftcluster.node.auditor import REFUSED_HOSTS, Auditor
 from raftcluster.storage.directory import DataDirectory

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import RaftclusterError
-from raftcluster.membership import keystore
+from raftcluster.membership.trust import keystore
 from raftcluster.transport import certificates
 from raftcluster.transport.certificates import Token
 from tests.support.clusters import SECONDS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from raftcluster.membership.actions import (
+from raftcluster.membership.reconciliation.actions import (
     AddVoter,
     Alarm,
     DeleteGenerations,
@@ -26,7 +26,7 @@ from raftcluster.membership.actions import (
     TrustGeneration,
     UseGenerations,
 )
-from raftcluster.membership.decisions import (
+from raftcluster.membership.reconciliation.decisions import (
     GATHER_TIMEOUT_MS,
     READMISSION_DELAY,
     RENEWAL_INTERVAL_MS,
@@ -34,13 +34,13 @@ from raftcluster.membership.decisions import (
     decide,
     peers,
 )
-from raftcluster.membership.generations import (
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust.generations import (
     COLLECT_TIMEOUT_MS,
     RETIRE_TIMEOUT_MS,
     SWITCH_TIMEOUT_MS,
     TRUST_TIMEOUT_MS,
 )
-from raftcluster.membership.tables import ClusterView
 from tests.support.cluster_log import Log
 from tests.support.cluster_world import GENESIS, join, three
 

@@ -16,17 +16,24 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.lifecycle import destruction, tombstone_search
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
-from raftcluster.membership import cleanup
-from raftcluster.membership.actions import Alarm, NodeState, Propose, RecordDestruction, SignTombstone, Wipe
-from raftcluster.membership.creation import init
-from raftcluster.membership.decisions import decide
-from raftcluster.membership.destruction import DESTROY_TIMEOUT, FAREWELL_TIMEOUT
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.manifest_chain import signers
-from raftcluster.membership.manifests import ManifestLink
-from raftcluster.membership.tables import ClusterTables, ClusterView
-from raftcluster.membership.tombstone import Archive, DestructionStatement, Tombstone, signature
+from raftcluster.membership.joining.creation import init
+from raftcluster.membership.reconciliation.actions import (
+    Alarm,
+    NodeState,
+    Propose,
+    RecordDestruction,
+    SignTombstone,
+    Wipe,
+)
+from raftcluster.membership.reconciliation.decisions import decide
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.teardown.destruction import DESTROY_TIMEOUT, FAREWELL_TIMEOUT
+from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, Tombstone, signature
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.manifest_chain import signers
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.transport.certificates import new_key
 from raftcluster.transport.ports import Address, Peer
@@ -228,7 +235,7 @@ def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
         assert keystore.trust() == trust
         return [Peer("n2", ("192.0.2.1", 2), frozenset())]
 
-    monkeypatch.setattr("raftcluster.membership.keystore.read_file", read)
+    monkeypatch.setattr("raftcluster.membership.trust.keystore.read_file", read)
     monkeypatch.setattr(tombstone_search, "ask", lambda address, cluster_id, origin: b"good")
     seeker = TombstoneSearch(
         "c1", peers, lambda: True, lambda data, source: believed.append(source), lambda: None, interval_s=0.01

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import cast
 
-from raftcluster.membership import endorsement
-from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.trust import endorsement
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.transport.certificates import fingerprint, issue, make_request
 from tests.support.cluster_log import Log
 from tests.support.cluster_log import key as stand_in

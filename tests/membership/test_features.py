@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import DataVersion, Rejected
-from raftcluster.membership.actions import Propose
-from raftcluster.membership.audit_trail import attributed, read_newest
-from raftcluster.membership.decisions import decide
-from raftcluster.membership.features import (
+from raftcluster.membership.reconciliation.actions import Propose
+from raftcluster.membership.reconciliation.decisions import decide
+from raftcluster.membership.state.audit_trail import attributed, read_newest
+from raftcluster.membership.state.features import (
     MAX_FEATURES,
     Feature,
     check_understood,

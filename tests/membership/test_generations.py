@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftcluster.membership.generations import COLLECT_TIMEOUT_MS
+from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from tests.support.cluster_world import ROUND_MS, World
 
 PHASES = ("collect", "trust", "switch")

@@ -16,13 +16,13 @@ import pytest
 
 from raftcluster.codec import pack
 from raftcluster.errors import LinkRefused, Rejected, StorageFull, StorageRefusal, Unavailable
-from raftcluster.membership.audit_trail import ITSELF
-from raftcluster.membership.decisions import GATHER_TIMEOUT_MS, RENEWAL_PAUSE_MS
-from raftcluster.membership.generations import COLLECT_TIMEOUT_MS
 from raftcluster.membership.joining.join import Joined, Offer, join
 from raftcluster.membership.joining.join_protocol import JOIN, JOIN_CONTEXT, proof_message
-from raftcluster.membership.keystore import UNNUMBERED, Keystore
-from raftcluster.membership.records import SCHEMA as RECORDS
+from raftcluster.membership.reconciliation.decisions import GATHER_TIMEOUT_MS, RENEWAL_PAUSE_MS
+from raftcluster.membership.state.audit_trail import ITSELF
+from raftcluster.membership.state.records import SCHEMA as RECORDS
+from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.connect import dial_rooted

@@ -11,8 +11,8 @@ import pytest
 from raftcluster.errors import Rejected
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.join_protocol import receive_bundle
-from raftcluster.membership.keystore import UNNUMBERED, Keystore
-from raftcluster.membership.manifests import MANIFEST, Manifest
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
+from raftcluster.membership.trust.manifests import MANIFEST, Manifest
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import certificates
 from raftcluster.transport.stream import Stream

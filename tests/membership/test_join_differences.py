@@ -18,7 +18,7 @@ import raftcluster
 from raftcluster.errors import LinkRefused, Rejected
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.join import write_request
-from raftcluster.membership.records import SCHEMA
+from raftcluster.membership.state.records import SCHEMA
 from raftcluster.transport import handshake
 from raftcluster.transport.certificates import Token
 from tests.support.counter import Counter

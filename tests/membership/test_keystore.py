@@ -22,13 +22,14 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.lifecycle.destruction import finish
-from raftcluster.membership import cleanup, creation
-from raftcluster.membership.audit_trail import ATTRIBUTED
 from raftcluster.membership.certs import verify
+from raftcluster.membership.joining import creation
 from raftcluster.membership.joining.join import import_bundle, write_request
-from raftcluster.membership.keystore import UNNUMBERED, Keystore, StoredTrust
-from raftcluster.membership.reconciler import GENESIS
-from raftcluster.membership.records import ClusterFacts
+from raftcluster.membership.reconciliation.reconciler import GENESIS
+from raftcluster.membership.state.audit_trail import ATTRIBUTED
+from raftcluster.membership.state.records import ClusterFacts
+from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore, StoredTrust
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import issue, issue_root, new_key, subject_of, verify_leaf
 from raftcluster.transport.ports import Peer
@@ -179,9 +180,9 @@ def test_init_again_after_it_was_interrupted(tmp_path: Path, monkeypatch: pytest
         raise StorageFull("no space")
 
     for step in (
-        "raftcluster.membership.creation.mint",
-        "raftcluster.membership.keystore.Keystore.store",
-        "raftcluster.membership.keystore.Keystore.keep",
+        "raftcluster.membership.joining.creation.mint",
+        "raftcluster.membership.trust.keystore.Keystore.store",
+        "raftcluster.membership.trust.keystore.Keystore.keep",
         "raftcluster.storage.directory.DataDirectory.write_node",
     ):
         with monkeypatch.context() as patched:
@@ -339,7 +340,7 @@ def test_wiping_is_finished_however_often_it_is_interrupted(tmp_path: Path, monk
         real(target)
 
     with monkeypatch.context() as patched:
-        patched.setattr("raftcluster.membership.cleanup.shutil.rmtree", interrupted)
+        patched.setattr("raftcluster.membership.teardown.cleanup.shutil.rmtree", interrupted)
         while allowed < 4:
             with pytest.raises(OSError, match="crash"):
                 cleanup.wipe(path)

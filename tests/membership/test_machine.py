@@ -7,10 +7,15 @@ from typing import Any
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.membership.generations import COLLECT_TIMEOUT_MS, MAX_ASLEEP_MS, RETIRE_TIMEOUT_MS, expected_manifest
-from raftcluster.membership.member_commands import EXPIRED_TOKEN_RETENTION_MS, MAX_TOKEN_LIFETIME
-from raftcluster.membership.records import SCHEMA
-from raftcluster.membership.tables import MAX_INVITATIONS, MAX_OLD_GENERATIONS, ClusterTables
+from raftcluster.membership.state.member_commands import EXPIRED_TOKEN_RETENTION_MS, MAX_TOKEN_LIFETIME
+from raftcluster.membership.state.records import SCHEMA
+from raftcluster.membership.state.tables import MAX_INVITATIONS, MAX_OLD_GENERATIONS, ClusterTables
+from raftcluster.membership.trust.generations import (
+    COLLECT_TIMEOUT_MS,
+    MAX_ASLEEP_MS,
+    RETIRE_TIMEOUT_MS,
+    expected_manifest,
+)
 from tests.support.cluster_log import Log, genesis, key, minting, pin, vouch
 
 FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]

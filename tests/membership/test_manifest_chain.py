@@ -12,8 +12,8 @@ import pytest
 
 from raftcluster.codec import pack
 from raftcluster.errors import FrameError, Rejected
-from raftcluster.membership import manifest_chain
-from raftcluster.membership.manifests import (
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.manifests import (
     MANIFEST,
     Manifest,
     ManifestLink,

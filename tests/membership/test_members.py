@@ -14,8 +14,8 @@ from raftcluster import Node
 from raftcluster.calls.protocol import describe, revive
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Removed, StorageRefusal, Unavailable
 from raftcluster.internal import limits
-from raftcluster.membership.reconciler import Reconciler
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.reconciliation.reconciler import Reconciler
+from raftcluster.membership.state.tables import ClusterView
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftcluster.membership import reconciler
+from raftcluster.membership.reconciliation import reconciler
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 

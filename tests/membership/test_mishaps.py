@@ -20,10 +20,11 @@ import pytest
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import Excluded, OutcomeUnknown, Rejected, StorageRefusal, Unavailable
-from raftcluster.membership import decisions, recovery_statement
-from raftcluster.membership.address_change import readdress
+from raftcluster.membership.changes.address_change import readdress
 from raftcluster.membership.joining import admission
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust import recovery_statement
 from raftcluster.transport import certificates
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import eventually, free_ports

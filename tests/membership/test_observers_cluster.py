@@ -11,7 +11,7 @@ from raftcluster import Node
 from raftcluster.errors import Rejected
 from raftcluster.membership import api
 from raftcluster.membership.api import read
-from raftcluster.membership.reconciler import Reconciler
+from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.transport.certificates import request_fingerprint
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter

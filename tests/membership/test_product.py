@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from raftcluster.membership.actions import Alarm, Propose
-from raftcluster.membership.audit_trail import attributed, read_newest
-from raftcluster.membership.decisions import decide
+from raftcluster.membership.reconciliation.actions import Alarm, Propose
+from raftcluster.membership.reconciliation.decisions import decide
+from raftcluster.membership.state.audit_trail import attributed, read_newest
 from tests.membership.test_decisions import ALONE
 from tests.membership.test_machine import three
 from tests.support.cluster_log import Log

@@ -11,7 +11,7 @@ import raftcluster
 from raftcluster import Node
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import PRODUCT
-from raftcluster.membership.product import FEATURE
+from raftcluster.membership.state.product import FEATURE
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import eventually, free_ports
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from raftcluster.membership import decisions, promotion
-from raftcluster.membership.actions import AddVoter, NodeState, ProposeAmendment, RemoveVoter, Renew
-from raftcluster.membership.generations import COLLECT_TIMEOUT_MS
+from raftcluster.membership.changes import promotion
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.reconciliation.actions import AddVoter, NodeState, ProposeAmendment, RemoveVoter, Renew
+from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from tests.support.cluster_log import Log
 from tests.support.cluster_world import join, joined_by, three
 

@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.membership.manifests import majority
-from raftcluster.membership.removal import Quorum
+from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.trust.manifests import majority
 
 NAMES = {f"n{number}": f"mx{number}" for number in range(9)}
 

@@ -10,8 +10,8 @@ import pytest
 from raftcluster.errors import Removed
 from raftcluster.membership.joining import readmission
 from raftcluster.membership.joining.readmission import ReadmissionClient
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.manifests import MANIFEST, Manifest, ManifestLink
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestLink
 from raftcluster.transport.ports import Peer
 
 CHAIN = [ManifestLink(Manifest(MANIFEST, "c1", 1, 1, "x", b"", {"n1": b"p" * 32}).pack(), b"root-1", b"sig", {})]

@@ -14,13 +14,13 @@ from raftcluster.errors import StorageFull, Unavailable
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
-from raftcluster.membership import reconciler
-from raftcluster.membership.actions import StopRemoved
-from raftcluster.membership.creation import init
-from raftcluster.membership.destruction_recorder import DestructionRecorder
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.reconciler import Reconciler
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.joining.creation import init
+from raftcluster.membership.reconciliation import reconciler
+from raftcluster.membership.reconciliation.actions import StopRemoved
+from raftcluster.membership.reconciliation.reconciler import Reconciler
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import make_request, new_key, request_hash
 from raftcluster.transport.ports import Identity, LinkInfo, Links, Peer

@@ -6,10 +6,11 @@ import pytest
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.membership import decisions, roles
-from raftcluster.membership.generations import MAX_ASLEEP_MS
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.removal import Quorum
+from raftcluster.membership.changes import roles
+from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.trust.generations import MAX_ASLEEP_MS
 from tests.support.cluster_log import Log, pin
 from tests.support.cluster_world import join, joined_by, three
 

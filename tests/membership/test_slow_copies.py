@@ -10,9 +10,10 @@ import pytest
 
 import raftcluster
 from raftcluster.consensus.ports import Bounds
-from raftcluster.membership import decisions, generations
 from raftcluster.membership.joining import admission
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust import generations
 from raftcluster.node.replication import Replication
 from raftcluster.transport.stream import Stream
 from tests.support.clusters import joined

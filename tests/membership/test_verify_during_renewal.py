@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.membership import keystore
 from raftcluster.membership.certs import verify
+from raftcluster.membership.trust import keystore
 from raftcluster.storage.directory import read_file
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually

@@ -18,7 +18,7 @@ from raftcluster import codec
 from raftcluster.consensus import operations
 from raftcluster.consensus.applier import Applier
 from raftcluster.errors import RaftclusterError, Unavailable
-from raftcluster.internal.feature_gate import FeatureGate
+from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.dns.facts import DnsFacts, SpfResult

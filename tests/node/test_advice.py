@@ -17,9 +17,9 @@ from raftcluster import Node, NodeHealth
 from raftcluster.cli.step_lines import step_lines
 from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.internal import limits
-from raftcluster.internal.launcher import Launcher
-from raftcluster.membership.advice import MemberStanding, Outsider, Situation, next_step
-from raftcluster.membership.removal import Quorum
+from raftcluster.internal.system.launcher import Launcher
+from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.reporting.advice import MemberStanding, Outsider, Situation, next_step
 from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_link, of_node, of_quorum
 from raftcluster.node.alarms.first_cause import first_step

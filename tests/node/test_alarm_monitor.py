@@ -6,7 +6,7 @@ import pytest
 
 from raftcluster import Node, NodeHealth, read_events
 from raftcluster.internal import limits
-from raftcluster.membership.node_record import REJOINED
+from raftcluster.membership.joining.node_record import REJOINED
 from raftcluster.node.alarms import monitor, sampler
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets

@@ -20,7 +20,7 @@ import raftcluster
 from raftcluster.config import reconciler
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.events.log import EventLog
-from raftcluster.internal import jobs
+from raftcluster.internal.concurrency import jobs
 from raftcluster.lifecycle.backup import schedule
 from raftcluster.mail.files import writer
 from raftcluster.mail.greylist.api import Greylist
@@ -71,12 +71,12 @@ class PlantedLibraryError(RaftclusterError):
 @pytest.fixture(autouse=True)
 def judges_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, seconds in {
-        "internal.jobs.FAILING_SECONDS": 0.2,
-        "internal.jobs.HANG_SECONDS": HANG_SECONDS,
-        "internal.jobs.PROBE_SECONDS": 0.1,
-        "internal.supervision.FIRST_RETRY_SECONDS": 0.05,
-        "internal.supervision.LONGEST_RETRY_SECONDS": 0.2,
-        "internal.supervision.STEADY_SECONDS": 0.1,
+        "internal.concurrency.jobs.FAILING_SECONDS": 0.2,
+        "internal.concurrency.jobs.HANG_SECONDS": HANG_SECONDS,
+        "internal.concurrency.jobs.PROBE_SECONDS": 0.1,
+        "internal.concurrency.supervision.FIRST_RETRY_SECONDS": 0.05,
+        "internal.concurrency.supervision.LONGEST_RETRY_SECONDS": 0.2,
+        "internal.concurrency.supervision.STEADY_SECONDS": 0.1,
         "internal.waiting.aio.LOOP_WATCH_SECONDS": 0.1,
         "config.reconciler.RETRY_MOST_SECONDS": 0.5,
         "lifecycle.backup.schedule.BACKUP_HANG_SECONDS": HANG_SECONDS,

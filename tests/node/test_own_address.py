@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from raftcluster.internal.launcher import Launcher
+from raftcluster.internal.system.launcher import Launcher
 from raftcluster.node.alarms.obstacles import LostAddress, announce_address
 from raftcluster.node.alarms.own_address import OwnAddress
 from raftcluster.storage.directory import DataDirectory

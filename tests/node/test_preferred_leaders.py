@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftcluster.errors import Rejected
-from raftcluster.membership import roles
-from raftcluster.membership.preference import FEATURE
+from raftcluster.membership.changes import roles
+from raftcluster.membership.state.preference import FEATURE
 from raftcluster.node.leader_wishes import HOLD_SECONDS, read_wishes
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually

@@ -13,8 +13,9 @@ import pytest
 
 import raftcluster
 from raftcluster.hosts.firewall.nft import Nft
-from raftcluster.internal import malloc, supervision
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency import supervision
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.system import malloc
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.mail.quarantine.receiver import LmtpReceiver
 from raftcluster.node.alarms.health import NodeHealth

@@ -17,7 +17,7 @@ from raftcluster.config import uploads
 from raftcluster.config.machine import PIECES_FEATURE
 from raftcluster.internal import limits
 from raftcluster.mail.greylist.lists import api as lists_api
-from raftcluster.membership import roles
+from raftcluster.membership.changes import roles
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 

@@ -12,7 +12,7 @@ import pytest
 from raftcluster import Migration, OutcomeUnknown, Rejected, Unavailable, once
 from raftcluster.codec import pack
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import CORE_FEATURES
+from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.objects import (
     Counter,
     Dict,

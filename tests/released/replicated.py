@@ -40,8 +40,8 @@ from raftcluster.mail.greylist.machine import selection
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.maillog import cluster_logs
 from raftcluster.mail.quarantine.copies import copies
-from raftcluster.membership import machine as cluster
 from raftcluster.membership.joining import join_protocol
+from raftcluster.membership.state import machine as cluster
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
 from tests.fuzz.commands import Node
@@ -54,7 +54,7 @@ BRANCHES = Path(__file__).with_name("branches.json")
 MODULES = (
     "raftcluster.config.",
     "raftcluster.consensus.operations",
-    "raftcluster.internal.machine_parts",
+    "raftcluster.internal.machines.machine_parts",
     "raftcluster.leases.",
     "raftcluster.mail.",
     "raftcluster.membership.",

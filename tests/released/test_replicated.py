@@ -17,8 +17,8 @@ import pytest
 
 from raftcluster.codec import pack, unpack
 from raftcluster.consensus import messages, operations
-from raftcluster.membership.audit_trail import ATTRIBUTED, attributed
-from raftcluster.membership.features import ON_REQUEST, checked
+from raftcluster.membership.state.audit_trail import ATTRIBUTED, attributed
+from raftcluster.membership.state.features import ON_REQUEST, checked
 from tests.fuzz.surfaces.cluster import GENESIS
 from tests.released import objects, replicated
 from tests.released.object_logs import with_objects

@@ -16,7 +16,7 @@ import pytest
 
 from raftcluster import Client, NotRunning
 from raftcluster.calls.releases import RELEASES, NodeTooOld, for_older_node
-from raftcluster.internal.request_ids import is_drawing
+from raftcluster.internal.retries.request_ids import is_drawing
 from raftcluster.internal.version import VERSION
 from raftcluster.server.call_server import offered_calls
 from raftcluster.testing import Cluster

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Rejected, Worker
-from raftcluster.internal.feature_gate import GatedMachine
+from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.lifecycle.backup.schedule import KEY as SCHEDULE
 from raftcluster.mail.files import limits as file_limits
 from raftcluster.mail.files.content import PREFIX as FILES

@@ -16,7 +16,7 @@ from raftcluster.consensus import messages
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine.copies import copies
 from raftcluster.mail.quarantine.envelope import Envelope
-from raftcluster.membership import decisions
+from raftcluster.membership.reconciliation import decisions
 from raftcluster.node import planned_stop
 from tests.support.clusters import Cluster
 from tests.support.commands import run

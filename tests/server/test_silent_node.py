@@ -14,7 +14,7 @@ import pytest
 from raftcluster import Client, Envelope, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.config.api import default_deadline
 from raftcluster.internal import limits
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog import worker as maillog
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually

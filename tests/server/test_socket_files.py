@@ -12,7 +12,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Client, Service, Worker
-from raftcluster.internal import jobs
+from raftcluster.internal.concurrency import jobs
 from raftcluster.node.alarms.fitness import alarmed_reason
 from raftcluster.server.access import group_socket
 from raftcluster.transport import sockets

@@ -7,7 +7,7 @@ import pytest
 
 from raftcluster import Service
 from raftcluster.assembly.client import Client
-from raftcluster.membership import promotion
+from raftcluster.membership.changes import promotion
 from raftcluster.server import service as core_service
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import free_ports

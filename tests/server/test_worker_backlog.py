@@ -13,7 +13,8 @@ import pytest
 from raftcluster import Mail, Rejected, Worker, WorkerServer
 from raftcluster.calls import node_client
 from raftcluster.calls.node_client import WorkerBacklog
-from raftcluster.internal import forks, limits
+from raftcluster.internal import limits
+from raftcluster.internal.system import forks
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.testing import Cluster
 from tests.server.test_silent_node import paused
@@ -74,7 +75,7 @@ def test_each_entry_of_a_pause_is_logged_once(node, worker, monkeypatch, facts):
     with serving(node, worker, **facts) as server:
         eventually(lambda: worker.config.keys() == [])
         if facts:  # That release executes each repetition.
-            monkeypatch.setattr("raftcluster.internal.recent_requests.RecentRequests.admit", lambda self: True)
+            monkeypatch.setattr("raftcluster.internal.retries.recent_requests.RecentRequests.admit", lambda self: True)
         with paused(server), monkeypatch.context() as hurried:
             hurried.setattr(limits, "CALL_SECONDS", 0.2)
             write(worker, 100)

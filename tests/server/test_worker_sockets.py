@@ -18,7 +18,7 @@ from raftcluster.calls import socket_pool
 from raftcluster.calls.node_socket import NodeSocket
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist import worker as worker_greylist
 from raftcluster.mail.greylist.stages import allowed_clients
 from raftcluster.server.call_server import ControlServer

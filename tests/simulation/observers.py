@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from raftcluster.membership import decisions, generations, promotion, roles
-from raftcluster.membership.actions import Action, NodeState
-from raftcluster.membership.manifests import majority
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.changes import promotion, roles
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.reconciliation.actions import Action, NodeState
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.trust import generations
+from raftcluster.membership.trust.manifests import majority
 from tests.simulation.world import World
 
 if TYPE_CHECKING:

@@ -1,10 +1,10 @@
 """One node's part of the cluster's record, over the real replica: the real decisions, and stand-ins for keys and files.
 
 The product's reconciler works with threads, a keystore and TLS. Here the same is done in virtual time: `step` reads the
-tables that this process has applied, asks `membership.decisions.decide`, and carries out the answer, with one command
-to the log at a time. A certificate is a number, and its pin comes from `tests.support.cluster_log`. Two processes link
-when each trusts what the other presents, and has its pin. A certificate is dated by the minter's wall clock, and the
-date is kept in the root. As between real members, dates never keep two processes from linking.
+tables that this process has applied, asks `membership.reconciliation.decisions.decide`, and carries out the answer,
+with one command to the log at a time. A certificate is a number, and its pin comes from `tests.support.cluster_log`.
+Two processes link when each trusts what the other presents, and has its pin. A certificate is dated by the minter's
+wall clock, and the date is kept in the root. As between real members, dates never keep two processes from linking.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftcluster.consensus.voter_set import VoterChange
-from raftcluster.membership import decisions
-from raftcluster.membership.actions import (
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.reconciliation.actions import (
     Action,
     AddVoter,
     Alarm,
@@ -41,10 +41,10 @@ from raftcluster.membership.actions import (
     UseGenerations,
     Wipe,
 )
-from raftcluster.membership.decisions import decide, peers
-from raftcluster.membership.manifests import is_endorsed, link_digest
-from raftcluster.membership.reconciler import OVERTAKEN
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.reconciliation.decisions import decide, peers
+from raftcluster.membership.reconciliation.reconciler import OVERTAKEN
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust.manifests import is_endorsed, link_digest
 from raftcluster.node.voters import EngineVoters
 from raftcluster.transport.certificates import BACKDATED, LEAF_DAYS
 from tests.simulation.process import EPOCH_MS, Process

@@ -21,10 +21,10 @@ from typing import Any, Final
 from raftcluster.consensus.cluster_time import FRESH_MS
 from raftcluster.consensus.operations import Operation
 from raftcluster.machine import ReadTables
-from raftcluster.membership import roles
-from raftcluster.membership.manifests import is_endorsed
-from raftcluster.membership.records import SCHEMA
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.changes import roles
+from raftcluster.membership.state.records import SCHEMA
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.trust.manifests import is_endorsed
 from tests.simulation import observers
 from tests.simulation.checker import Checker
 from tests.simulation.process import EPOCH_MS, Process

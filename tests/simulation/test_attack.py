@@ -18,7 +18,8 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.messages import TERM_LEAP
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import FrameError, Rejected
-from raftcluster.internal import limits, machine_parts
+from raftcluster.internal import limits
+from raftcluster.internal.machines import machine_parts
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.machine import GreylistMachine

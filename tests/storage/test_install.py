@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.errors import Unavailable
-from raftcluster.internal import malloc
+from raftcluster.internal.system import malloc
 from raftcluster.storage.ports import Row, Unit
 from raftcluster.storage.tables import LmdbTableStore
 from tests.support.helpers import eventually
@@ -24,7 +24,7 @@ CHUNK_ROWS = 1_000
 MEMORY = """
 import queue, re, sys
 from pathlib import Path
-from raftcluster.internal import malloc
+from raftcluster.internal.system import malloc
 from raftcluster.storage.tables import LmdbTableStore
 from tests.storage.test_install import chunks
 def held():

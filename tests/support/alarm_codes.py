@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftcluster.membership.reconciler import Reconciler
+from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.node import hook_answers
 from raftcluster.node.alarms.catalogue import KINDS
 from raftcluster.node.node import CoreNode

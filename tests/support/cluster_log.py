@@ -9,11 +9,11 @@ import pytest
 
 from raftcluster.codec import check_nesting, pack, unpack
 from raftcluster.errors import Rejected
-from raftcluster.membership.generations import expected_manifest
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.manifests import MANIFEST, Manifest
-from raftcluster.membership.records import Generation
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.records import Generation
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust.generations import expected_manifest
+from raftcluster.membership.trust.manifests import MANIFEST, Manifest
 
 
 def key(number: int, node: str) -> bytes:

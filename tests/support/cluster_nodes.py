@@ -18,13 +18,13 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
-from raftcluster.membership.creation import init
-from raftcluster.membership.destruction_recorder import DestructionRecorder
 from raftcluster.membership.joining.admission import Admission
-from raftcluster.membership.keystore import Keystore
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.reconciler import Reconciler, VoterStatus
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.joining.creation import init
+from raftcluster.membership.reconciliation.reconciler import Reconciler, VoterStatus
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.mesh import Mesh

@@ -14,7 +14,8 @@ from typing import Any
 
 from raftcluster.codec import unpack
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.membership.actions import (
+from raftcluster.membership.changes.roles import invitation_verb
+from raftcluster.membership.reconciliation.actions import (
     Action,
     AddVoter,
     Alarm,
@@ -35,13 +36,12 @@ from raftcluster.membership.actions import (
     TrustGeneration,
     UseGenerations,
 )
-from raftcluster.membership.decisions import READMISSION_DELAY, decide
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.manifests import link_digest
-from raftcluster.membership.reconciler import OVERTAKEN
-from raftcluster.membership.records import SCHEMA
-from raftcluster.membership.roles import invitation_verb
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.membership.reconciliation.decisions import READMISSION_DELAY, decide
+from raftcluster.membership.reconciliation.reconciler import OVERTAKEN
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.records import SCHEMA
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.trust.manifests import link_digest
 from tests.support.cluster_log import Log, Rows, genesis, key, minting, pin, vouch
 
 GENESIS = genesis(["c1", "mail", False, "mta/1", SCHEMA, "standalone", "n1"], ["n1", "mx1", "192.0.2.1", 9777, "mta/1"])

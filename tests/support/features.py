@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftcluster import Node
-from raftcluster.membership.features import Feature
+from raftcluster.membership.state.features import Feature
 from tests.support.program import BY_DEFAULT
 
 

@@ -15,7 +15,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.host import Completion, Consistency
-from raftcluster.internal.request_ids import request_id
+from raftcluster.internal.retries.request_ids import request_id
 from raftcluster.machine import ReadTables, StateMachine
 
 T = TypeVar("T")

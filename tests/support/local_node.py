@@ -18,7 +18,7 @@ from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
-from raftcluster.membership.tombstone import Tombstone
+from raftcluster.membership.teardown.tombstone import Tombstone
 from raftcluster.node.audit_log import read_audit
 from raftcluster.node.extensions import Extensions
 from raftcluster.notifications.api import Notifications

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftcluster.assembly.operations import load_mail
 from raftcluster.config.machine import FEATURES as CONFIG_FEATURES
 from raftcluster.events.catalogue import CATALOGUE
-from raftcluster.internal.feature_gate import CORE_FEATURES
+from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.features import FEATURES as GREYLIST_FEATURES

@@ -15,10 +15,10 @@ import raftcluster
 from raftcluster.assembly.operations import load_mail
 from raftcluster.internal import limits
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
-from raftcluster.membership import decisions, reconciler
-from raftcluster.membership import destruction as destruction_decisions
 from raftcluster.membership.api import Members
-from raftcluster.membership.reconciler import Reconciler
+from raftcluster.membership.reconciliation import decisions, reconciler
+from raftcluster.membership.reconciliation.reconciler import Reconciler
+from raftcluster.membership.teardown import destruction as destruction_decisions
 from raftcluster.transport.certificates import Minted, issue
 from raftcluster.transport.mint import mint
 from tests.support.helpers import PATIENCE_SECONDS
@@ -83,7 +83,7 @@ def waits_long() -> Iterator[None]:
         yield
 
 
-MINTERS = ("raftcluster.membership.creation.mint", "raftcluster.membership.reconciler.mint")
+MINTERS = ("raftcluster.membership.joining.creation.mint", "raftcluster.membership.reconciliation.reconciler.mint")
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,7 @@ from raftcluster.machine import Inspectable
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
-from raftcluster.membership.machine import ClusterMachine
+from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.verification.answer import Answer, KeyRange
 from raftcluster.verification.report import compare_rows, compare_tables, differing
 from raftcluster.verification.table_checker import MARK_BYTES, TableChecker

@@ -18,7 +18,7 @@ from raftcluster.hosts.discovery.named_hosts import BadHost
 from raftcluster.hosts.remote.facts import STANDALONE, HostFacts, query
 from raftcluster.hosts.remote.shell import Shell
 from raftcluster.internal import limits
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
 
 WORKERS: Final = 16
 

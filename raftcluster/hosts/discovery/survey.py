@@ -18,7 +18,7 @@ from raftcluster.hosts.discovery.provider import Inquiry
 from raftcluster.hosts.discovery.ssh_config import configured
 from raftcluster.hosts.remote import hostkeys
 from raftcluster.hosts.remote.ssh import Login
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.transport import sockets
 
 WORKERS: Final = 16

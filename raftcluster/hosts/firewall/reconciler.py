@@ -27,7 +27,7 @@ from raftcluster.errors import Refusal, Unavailable
 from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import KernelTable, NodeTable, is_node_table, nft_address
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 

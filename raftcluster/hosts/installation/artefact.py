@@ -33,8 +33,8 @@ from raftcluster import native
 from raftcluster.errors import Refusal, Rejected, Unavailable
 from raftcluster.hosts.remote.shell import run
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.file_status import exists, is_dir, is_file, is_symlink
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.system.file_status import exists, is_dir, is_file, is_symlink
 from raftcluster.native.sources import checksum
 from raftcluster.storage.directory import open_file
 

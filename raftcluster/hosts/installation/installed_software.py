@@ -15,7 +15,7 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import installed_from
 from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, UNIT, USER
 from raftcluster.hosts.remote.shell import run
-from raftcluster.internal.file_status import is_file
+from raftcluster.internal.system.file_status import is_file
 
 PACKAGE_FILES: Final = Path("/var/lib/dpkg/info/raftcluster.list")
 SECONDS: Final = 330.0

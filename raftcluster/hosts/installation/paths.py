@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftcluster.hosts.script_files import read_script
-from raftcluster.internal.launcher import DIRECTORY as DIRECTORY
-from raftcluster.internal.launcher import LOG as LOG
-from raftcluster.internal.volumes import SYSTEM_NAMES
+from raftcluster.internal.system.launcher import DIRECTORY as DIRECTORY
+from raftcluster.internal.system.launcher import LOG as LOG
+from raftcluster.internal.system.volumes import SYSTEM_NAMES
 
 PREFIX: Final = "/opt/raftcluster"
 FILES: Final = "/var/lib/raftcluster-files"

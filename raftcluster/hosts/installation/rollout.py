@@ -19,7 +19,7 @@ from raftcluster.errors import PushFailed, RaftclusterError, Refusal
 from raftcluster.hosts.installation.artefact import Artefact
 from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.installation.target import InstalledState, TargetHost
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
 
 WORKERS: Final = 16
 

@@ -27,7 +27,7 @@ from raftcluster.hosts.remote.facts import PYTHON, HostFacts
 from raftcluster.hosts.remote.shell import LocalShell, Shell
 from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.internal import limits
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.transport import sockets
 
 FREE_BYTES: Final = 2 * limits.GIB

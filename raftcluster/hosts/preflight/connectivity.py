@@ -19,7 +19,7 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.hosts.discovery.candidate import Reach
 from raftcluster.hosts.remote.shell import RunningCommand, Shell
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
 
 CONNECT_SECONDS: Final = 3.0
 START_SECONDS: Final = 20.0

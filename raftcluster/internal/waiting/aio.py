@@ -25,10 +25,10 @@ from weakref import WeakSet
 
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.confinement import refuse_waiting
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.request_ids import ids_within, is_drawing, request_id
-from raftcluster.internal.supervision import SupervisedPart
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import SupervisedPart
+from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.retries.request_ids import ids_within, is_drawing, request_id
 from raftcluster.internal.waiting.call_threads import in_thread, in_thread_within
 from raftcluster.internal.waiting.flags import Doorbell, Flag
 from raftcluster.internal.waiting.wakes import TaskWake

@@ -10,7 +10,7 @@ from typing import Any
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.machines.confinement import refuse_waiting
 
 Submit = Callable[[Callable[[Any, RaftclusterError | None], None]], object]
 """A function that submits a command. Its callback is called once, on any thread, with the result and the error."""

@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.request_ids import outside_once
+from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle
 from raftcluster.internal.waiting.wakes import run_blocking
 from raftcluster.machine import ReadTables

@@ -12,9 +12,9 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
-from raftcluster.internal.background import Background
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.supervision import allowing_sigpipe
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle, Iteration
 
 log = logging.getLogger("raftcluster.node")

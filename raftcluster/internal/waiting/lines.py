@@ -21,8 +21,9 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from raftcluster.errors import OutcomeUnknown, Refusal, Unavailable
-from raftcluster.internal import forks, limits
-from raftcluster.internal.request_ids import RepeatedIds
+from raftcluster.internal import limits
+from raftcluster.internal.retries.request_ids import RepeatedIds
+from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle
 from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, run_blocking
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from raftcluster.internal.confinement import refuse_waiting
+from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
 
 T = TypeVar("T")

@@ -42,7 +42,7 @@ from raftcluster.errors import (
 )
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
-from raftcluster.membership.records import SCHEMA, Member
+from raftcluster.membership.state.records import SCHEMA, Member
 from raftcluster.migration import schemas_after
 from raftcluster.storage import disk
 from raftcluster.storage.directory import open_file, sync_directory

@@ -25,16 +25,16 @@ from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import DataVersion, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
-from raftcluster.internal.file_status import exists
-from raftcluster.internal.threads import ThreadPool
-from raftcluster.internal.time_jumps import Rewindable, believed_ms
+from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.timing.time_jumps import Rewindable, believed_ms
 from raftcluster.leases.machine import EXPIRIES, LeaseMachine, skip_tokens
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator
-from raftcluster.membership import audit_trail
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.tables import FACTS, FORMER_PRODUCT, ClusterView
+from raftcluster.membership.state import audit_trail
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.tables import FACTS, FORMER_PRODUCT, ClusterView
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.storage.former_records import FORMER
 from raftcluster.storage.log import LogStore, segment_files

@@ -21,7 +21,7 @@ from raftcluster.internal.host import Consistency
 from raftcluster.lifecycle.backup.file import BackupHeader, pieces
 from raftcluster.lifecycle.backup.recorded_files import pieces_with_files
 from raftcluster.membership.api import facts_of
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.tables import ClusterView
 from raftcluster.storage import disk
 from raftcluster.storage.ports import Snapshot, TableStore
 

@@ -34,24 +34,25 @@ from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
-from raftcluster.internal.file_status import exists
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.lifecycle.stopped_host import refuse_damaged, step_instead_of_start
 from raftcluster.machine import StateMachine
-from raftcluster.membership.advice import MemberStanding
-from raftcluster.membership.audit_trail import attributed
-from raftcluster.membership.creation import first_generation
-from raftcluster.membership.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
-from raftcluster.membership.keystore import Keystore, StoredTrust
-from raftcluster.membership.manifests import majority
-from raftcluster.membership.node_record import has_mail
-from raftcluster.membership.reconciler import GENESIS
-from raftcluster.membership.records import ClusterFacts, Member, rejected
-from raftcluster.membership.recovery_statement import (
+from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
+from raftcluster.membership.joining.creation import first_generation
+from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.reconciliation.reconciler import GENESIS
+from raftcluster.membership.reporting.advice import MemberStanding
+from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.records import ClusterFacts, Member, rejected
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust.keystore import Keystore, StoredTrust
+from raftcluster.membership.trust.manifests import majority
+from raftcluster.membership.trust.recovery_statement import (
     FORMER_KEYS,
     GIVEN_UP,
     RECOVERED_MEMBERS,
@@ -59,7 +60,6 @@ from raftcluster.membership.recovery_statement import (
     RecoveryStatement,
     standing_of,
 )
-from raftcluster.membership.tables import ClusterView
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
 from raftcluster.transport.certificates import certificate_hash, key_matches

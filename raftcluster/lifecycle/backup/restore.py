@@ -28,10 +28,10 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
-from raftcluster.internal.file_status import exists, is_dir
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.progress import occasionally
-from raftcluster.internal.time_jumps import LARGE_JUMP_MS, check_today, describe_days
+from raftcluster.internal.system.file_status import exists, is_dir
+from raftcluster.internal.throttling.progress import occasionally
+from raftcluster.internal.timing.time_jumps import LARGE_JUMP_MS, check_today, describe_days
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.file import BackupReader, Summary, summarize
 from raftcluster.lifecycle.backup.offline import RESTORE, StoppedNode, wait_for_write
@@ -40,13 +40,13 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.own_name import name_among
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
-from raftcluster.membership.audit_trail import attributed
-from raftcluster.membership.creation import first_generation
-from raftcluster.membership.features import ASSUMED, ON_REQUEST
-from raftcluster.membership.keystore import Keystore, StoredTrust
-from raftcluster.membership.node_record import cluster_fields, own_fields
-from raftcluster.membership.records import product_name
-from raftcluster.membership.tables import check_address, check_name
+from raftcluster.membership.joining.creation import first_generation
+from raftcluster.membership.joining.node_record import cluster_fields, own_fields
+from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.features import ASSUMED, ON_REQUEST
+from raftcluster.membership.state.records import product_name
+from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.ports import Chunk

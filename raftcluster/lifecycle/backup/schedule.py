@@ -23,9 +23,9 @@ from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import BackupIncomplete, RaftclusterError, StorageRefusal, Unavailable
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import invalid, to_seconds
-from raftcluster.internal.background import BackgroundTask
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.background import BackgroundTask
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory

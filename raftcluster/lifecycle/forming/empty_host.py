@@ -26,8 +26,9 @@ from raftcluster.errors import (
 from raftcluster.hosts.addresses import is_address
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
-from raftcluster.internal import fan_out, limits
-from raftcluster.internal.file_status import exists
+from raftcluster.internal import limits
+from raftcluster.internal.concurrency import fan_out
+from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
 from raftcluster.lifecycle.forming import protocol
@@ -35,11 +36,11 @@ from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.protocol import EMPTY, INVITED, MEMBER, OTHER_SECRET, WAIT, FormingAnswer, Question
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.own_name import named_like_this_host
-from raftcluster.membership.cleanup import MARKER
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field
-from raftcluster.membership.keystore import UNNUMBERED, Keystore
-from raftcluster.membership.tombstone import Archive, find_tombstone
-from raftcluster.membership.two_hosts import two_hosts_note
+from raftcluster.membership.reporting.two_hosts import two_hosts_note
+from raftcluster.membership.teardown.cleanup import MARKER
+from raftcluster.membership.teardown.tombstone import Archive, find_tombstone
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import DataDirectory, archive, read_object
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import make_request, new_key

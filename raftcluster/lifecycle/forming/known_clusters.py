@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raftcluster.lifecycle.bootstrap import existing_node
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.membership.tombstone import Archive
+from raftcluster.membership.teardown.tombstone import Archive
 from raftcluster.storage.directory import archive
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.volumes import mount_points
+from raftcluster.internal.system.volumes import mount_points
 from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
 
 log = logging.getLogger("raftcluster.forming")

@@ -24,8 +24,8 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import Rejected
 from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.membership.joining.join_protocol import NONCE_BYTES, field, refusal
-from raftcluster.membership.records import rejected
-from raftcluster.membership.tables import expect
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.state.tables import expect
 from raftcluster.transport.certificates import Token, certificate_hash
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.ports import Address

@@ -23,8 +23,8 @@ from raftcluster.internal.arguments import invalid, plain_name, read_limited, to
 from raftcluster.internal.limits import KIB
 from raftcluster.lifecycle.bootstrap import is_loopback
 from raftcluster.lifecycle.own_name import named_like_this_host
-from raftcluster.membership.address_change import is_wildcard, listening_for
-from raftcluster.membership.tables import check_address, check_name
+from raftcluster.membership.changes.address_change import is_wildcard, listening_for
+from raftcluster.membership.state.tables import check_address, check_name
 from raftcluster.storage.directory import open_file
 from raftcluster.transport import sockets
 from raftcluster.transport.handshake import ROSTER

@@ -22,8 +22,8 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from raftcluster.internal.duty_cycle import DutyCycle
-from raftcluster.internal.threads import run_on_thread
+from raftcluster.internal.concurrency.threads import run_on_thread
+from raftcluster.internal.throttling.duty_cycle import DutyCycle
 from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row

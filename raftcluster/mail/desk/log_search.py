@@ -6,7 +6,7 @@ import time
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.internal.duty_cycle import DutyCycle
+from raftcluster.internal.throttling.duty_cycle import DutyCycle
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of

@@ -13,7 +13,8 @@ from typing import Final
 
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.extension import NodeContext
-from raftcluster.internal import fan_out, round_trips
+from raftcluster.internal.concurrency import fan_out
+from raftcluster.internal.timing import round_trips
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.log_search import LogSearch, LogStep
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, to_bytes

@@ -22,7 +22,7 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PREFIX, inflate, is_name, pack, to_key, unpack
 from raftcluster.mail.files.source import check_change, prepare

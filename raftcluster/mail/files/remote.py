@@ -9,7 +9,7 @@ from raftcluster.calls.results import (
     ConfigVersionDict,
 )
 from raftcluster.codec import Value
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import content, limits, source
 from raftcluster.mail.results import (
     FileChangeDict,

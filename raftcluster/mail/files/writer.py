@@ -25,9 +25,9 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
-from raftcluster.internal.file_status import exists, is_dir
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
 from raftcluster.mail.files.usage import CHANGED, FileFinding, Use, check_tables, check_usable, find_uses

@@ -14,8 +14,8 @@ from raftcluster.errors import Unavailable
 from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
-from raftcluster.internal.time_jumps import Rewindable
+from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
+from raftcluster.internal.timing.time_jumps import Rewindable
 from raftcluster.machine import StateMachine, Tables
 from raftcluster.mail.greylist import audit, remote
 from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiting_senders

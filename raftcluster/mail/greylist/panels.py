@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from raftcluster.internal.panels import Figure, Plot, now, rate
+from raftcluster.internal.reporting.panels import Figure, Plot, now, rate
 
 RECORDS: Final = Figure("Greylist records", f"max({now('greylist_records')})", {0: "text"})
 CHECKS: Final = Plot("Checks", f"sum by (action, reason) ({rate('checks_total')})", "reqps", "{{action}}: {{reason}}")

@@ -15,9 +15,9 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.extension import CheckCounts
 from raftcluster.internal import limits
-from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.jobs import PROBE_SECONDS
 from raftcluster.internal.host import Errors, Host, Outage, submit_many
-from raftcluster.internal.jobs import PROBE_SECONDS
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.machine import NAME

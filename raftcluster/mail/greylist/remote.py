@@ -16,7 +16,7 @@ from raftcluster.calls.call import Call, OnResult, Shortcut
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.node_client import NODE_SHARE
 from raftcluster.codec import Value
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.greylist.dns.blocklists import without_keys
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing

@@ -12,7 +12,7 @@ from typing import Protocol
 from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.greylist.machine.settings import Settings
 
 Outgoing = Sequence[tuple[str | bytes, str | bytes]]

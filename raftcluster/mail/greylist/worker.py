@@ -25,7 +25,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings

@@ -18,7 +18,7 @@ from typing import Any
 
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Forked, Rejected
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict

@@ -16,7 +16,7 @@ from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.files import LogPage
 from raftcluster.mail.maillog.merge import FROM_THE_END, MemberSource, MergedLog, Source, serve
 from raftcluster.membership.api import Members
-from raftcluster.membership.node_record import has_mail
+from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.stream import Stream
 

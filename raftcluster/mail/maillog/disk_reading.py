@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import wait
 from typing import Final, Generic, TypeVar
 
-from raftcluster.internal.threads import log_error, run_on_thread
+from raftcluster.internal.concurrency.threads import log_error, run_on_thread
 
 DISK_READ_SECONDS: Final = 0.5
 """How long a status request waits for the disk."""

@@ -25,10 +25,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.internal.background import Background
-from raftcluster.internal.duty_cycle import rest_after
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import DROPPED, LOG, MailLogEntry, parse
 from raftcluster.mail.maillog.formats import Device

@@ -14,8 +14,8 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension, Metric, NodeContext, StreamService
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
-from raftcluster.internal.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
-from raftcluster.internal.time_jumps import unconfirmed_ms
+from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
+from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.mail.maillog import remote, remote_reading
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.cluster_logs import FOLDER, STREAM, ClusterLogs

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.file_status import exists
 from raftcluster.internal.limits import KIB, MIB
+from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.maillog import limits
 from raftcluster.mail.maillog.entry import Decision, MailLogEntry, parse, sequence_of, time_of, to_lines
 from raftcluster.mail.maillog.settings import MailLogSettings

@@ -17,7 +17,7 @@ from raftcluster.calls.protocol import ERROR
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog.remote import COUNT_DROPPED, WRITE, RemoteMailLog
 
 WRITE_SHARE: Final = 0.25

@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background
-from raftcluster.internal.file_status import exists
-from raftcluster.internal.jobs import Job
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
 from raftcluster.mail.maillog.files import Appender

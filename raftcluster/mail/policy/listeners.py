@@ -7,7 +7,7 @@ import os
 import socket
 from contextlib import ExitStack
 
-from raftcluster.internal import forks
+from raftcluster.internal.system import forks
 
 
 def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:

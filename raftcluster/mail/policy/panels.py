@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from raftcluster.internal.panels import Plot, rate
+from raftcluster.internal.reporting.panels import Plot, rate
 
 _DURATIONS: Final = f"sum by (node, le) ({rate('policy_duration_seconds_bucket')})"
 

@@ -19,8 +19,8 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster.errors import FrameError
-from raftcluster.internal import forks
-from raftcluster.internal.jobs import Job
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.system import forks
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
 from raftcluster.mail.policy.batch_io import receive_from_each, send_to_each

@@ -39,9 +39,9 @@ from typing import Final
 from raftcluster.errors import AddressInUse, MissingPrivilege, RaftclusterError, Refusal, Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import spell_address, to_address, with_brackets
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.supervision import SupervisedPart, Supervision
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail

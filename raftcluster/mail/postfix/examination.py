@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.mail.files.usage import INDEX_ENDINGS, find_uses
 from raftcluster.mail.postconf import Configuration, Finding, MasterService, is_missing, look_up, read_configuration
 from raftcluster.mail.postfix import (

@@ -15,7 +15,7 @@ from typing import Final
 
 from raftcluster.errors import Refusal
 from raftcluster.extension import Extension, NodeContext
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension

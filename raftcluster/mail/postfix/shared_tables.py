@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.files.content import is_name
 from raftcluster.mail.files.usage import CHANGED, PROXIED, find_uses, is_noticed
 from raftcluster.mail.postconf import Configuration, split_list

@@ -20,9 +20,9 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.events.catalogue import utc_time
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import by_code
+from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.features import UPKEEP

@@ -18,9 +18,9 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import milliseconds
-from raftcluster.internal.request_ids import draws_one_id, outside_once
-from raftcluster.internal.time_jumps import unconfirmed_ms
+from raftcluster.internal.machines.machine_parts import milliseconds
+from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
+from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits

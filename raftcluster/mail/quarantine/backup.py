@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, BinaryIO
 from raftcluster import codec
 from raftcluster.errors import Unavailable
 from raftcluster.extension import RecordedFiles
-from raftcluster.internal.file_status import is_file
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.system.file_status import is_file
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.ids import time_of
 from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, UnknownMessage, read_message

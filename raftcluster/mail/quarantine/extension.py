@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.extension import Extension, NodeContext, PagePart, StreamService
 from raftcluster.internal import limits
-from raftcluster.internal.time_jumps import Perishable
+from raftcluster.internal.timing.time_jumps import Perishable
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.quarantine import audit

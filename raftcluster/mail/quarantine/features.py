@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.feature_gate import FeatureTable
+from raftcluster.internal.machines.feature_gate import FeatureTable
 
 UPKEEP: Final = "raftcluster.quarantine-upkeep"
 """Feature flag for the commands and rules listed in `FEATURES`, enabled when one of them is first used.

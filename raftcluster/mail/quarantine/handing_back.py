@@ -19,7 +19,7 @@ from typing import Final
 from raftcluster import codec
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal
 from raftcluster.extension import MemberLinks
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.limits import KIB
 from raftcluster.mail.postconf import MAPPINGS, Configuration, change_times, read_configuration, split_list
 from raftcluster.mail.quarantine import limits

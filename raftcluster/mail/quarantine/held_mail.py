@@ -24,7 +24,7 @@ from raftcluster.errors import Refusal
 from raftcluster.extension import MemberLinks
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.host import Host
-from raftcluster.internal.time_jumps import DAY_MS, unconfirmed_ms
+from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from raftcluster.internal.jobs import Job
+from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.limits import KIB, MIB
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.store import has_disk_room

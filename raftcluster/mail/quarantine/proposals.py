@@ -8,7 +8,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import by_code
+from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.machine import (
     KINDS,

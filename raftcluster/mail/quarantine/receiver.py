@@ -29,10 +29,10 @@ from aiosmtpd.lmtp import LMTP
 from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.jobs import Job, JobFailed
-from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.supervision import SupervisedPart, Supervision
-from raftcluster.internal.threads import ThreadPool
+from raftcluster.internal.concurrency.jobs import Job, JobFailed
+from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
+from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import watch_loop
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.envelope import Envelope

@@ -19,8 +19,8 @@ from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import check_text, milliseconds
-from raftcluster.internal.request_ids import exempt_from_once
+from raftcluster.internal.machines.machine_parts import check_text, milliseconds
+from raftcluster.internal.retries.request_ids import exempt_from_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.attachment import Attachment, Deliver

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, RETENTION, HeldMessage, QuarantineFull, read_evictable, read_usage
 from raftcluster.mail.quarantine.settings import (

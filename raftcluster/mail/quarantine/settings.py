@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.quarantine import limits
 

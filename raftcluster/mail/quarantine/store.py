@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.file_status import exists
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.quarantine.file_sizes import GROUPS, FileSizes, group_of
 from raftcluster.mail.quarantine.machine import QuarantineFull
 from raftcluster.mail.quarantine.settings import EVICT_REMEDY

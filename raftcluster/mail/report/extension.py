@@ -9,7 +9,7 @@ from importlib.resources import files
 from typing import Final
 
 from raftcluster.extension import Extension, NodeContext, PagePart, Route
-from raftcluster.internal.reading import Reading
+from raftcluster.internal.concurrency.reading import Reading
 from raftcluster.mail.maillog.extension import MailLogExtension
 from raftcluster.mail.report.process import make_report
 

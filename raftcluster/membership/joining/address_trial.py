@@ -21,11 +21,12 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
-from raftcluster.internal import fan_out, limits
+from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_address
+from raftcluster.internal.concurrency import fan_out
 from raftcluster.membership.joining.join_protocol import field
-from raftcluster.membership.records import Member, rejected
-from raftcluster.membership.tables import check_address, expect
+from raftcluster.membership.state.records import Member, rejected
+from raftcluster.membership.state.tables import check_address, expect
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream

@@ -26,16 +26,16 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.host import Host
 from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, emptied_remedy, facts_of
-from raftcluster.membership.audit_trail import attributed
-from raftcluster.membership.features import lacking
-from raftcluster.membership.generations import COLLECT_TIMEOUT_MS, busy, check_key_accepted
+from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.join_protocol import Bundle
-from raftcluster.membership.manifests import ManifestLink, is_endorsed
-from raftcluster.membership.records import Invitation, Member, differences, rejected
-from raftcluster.membership.roles import invitation_verb
-from raftcluster.membership.tables import ClusterTables, ClusterView, expect
+from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.features import lacking
+from raftcluster.membership.state.records import Invitation, Member, differences, rejected
+from raftcluster.membership.state.tables import ClusterTables, ClusterView, expect
+from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS, busy, check_key_accepted
+from raftcluster.membership.trust.manifests import ManifestLink, is_endorsed
 from raftcluster.transport.certificates import (
     certificate_hash,
     fingerprint,

@@ -39,9 +39,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.file_status import exists
-from raftcluster.membership import manifest_chain
-from raftcluster.membership.features import checked
+from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining.join_protocol import (
     JOIN_CONTEXT,
@@ -54,11 +52,13 @@ from raftcluster.membership.joining.join_protocol import (
     receive_bundle,
     request_chain,
 )
-from raftcluster.membership.keystore import UNNUMBERED, Keystore
-from raftcluster.membership.manifests import ManifestLink
-from raftcluster.membership.node_record import cluster_fields, has_mail, own_fields
-from raftcluster.membership.records import SCHEMA, rejected
-from raftcluster.membership.tables import check_address, check_name
+from raftcluster.membership.joining.node_record import cluster_fields, has_mail, own_fields
+from raftcluster.membership.state.features import checked
+from raftcluster.membership.state.records import SCHEMA, rejected
+from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.migration import targets
 from raftcluster.storage.directory import DataDirectory, damaged, open_file, read_object, refusals
 from raftcluster.transport import sockets

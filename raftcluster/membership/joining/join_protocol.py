@@ -26,11 +26,11 @@ from typing import Any, Final, Self
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unavailable
 from raftcluster.internal import limits
-from raftcluster.membership import manifest_chain
-from raftcluster.membership.keystore import Keystore, StoredTrust
-from raftcluster.membership.manifests import ManifestLink
-from raftcluster.membership.records import ClusterFacts, Member, rejected
-from raftcluster.membership.tables import check_address, expect
+from raftcluster.membership.state.records import ClusterFacts, Member, rejected
+from raftcluster.membership.state.tables import check_address, expect
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.keystore import Keystore, StoredTrust
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import certificate_hash, public_key, request_hash, sign, verify_root
 from raftcluster.transport.connect import dial_untrusted

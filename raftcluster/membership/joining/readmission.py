@@ -20,7 +20,6 @@ from functools import partial
 from typing import Any
 
 from raftcluster.errors import LinkRefused, RaftclusterError, Rejected, Removed, Unavailable
-from raftcluster.membership import manifest_chain
 from raftcluster.membership.joining.join_protocol import (
     CHAIN_BEHIND,
     NONCE_BYTES,
@@ -32,9 +31,10 @@ from raftcluster.membership.joining.join_protocol import (
     refusal,
     request_chain,
 )
-from raftcluster.membership.keystore import Keystore, StoredTrust
-from raftcluster.membership.manifests import Manifest, ManifestLink
-from raftcluster.membership.records import rejected
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.keystore import Keystore, StoredTrust
+from raftcluster.membership.trust.manifests import Manifest, ManifestLink
 from raftcluster.transport.connect import dial_rooted
 from raftcluster.transport.ports import Address, Peer
 

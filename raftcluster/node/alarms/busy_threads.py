@@ -13,8 +13,8 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from raftcluster.internal.background import Background
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.throttling.quiet_log import QuietLog
 
 LOOK_SECONDS: Final = 2.0
 BUSY_SHARE: Final = 0.8

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 
 DISK_PROBE_SECONDS: Final = 2.0
 """Interval between the fsync calls that test whether the disk responds."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from raftcluster.internal.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
-from raftcluster.membership.advice import MemberStanding, Situation, look_at, next_step, step_for_outsider
+from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
+from raftcluster.membership.reporting.advice import MemberStanding, Situation, look_at, next_step, step_for_outsider
 from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.node.alarms.catalogue import kind_of
 

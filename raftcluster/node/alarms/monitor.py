@@ -22,8 +22,8 @@ from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background, BackgroundTask
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.background import Background, BackgroundTask
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.node.alarms import conditions, outlets
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.catalogue import kind_of

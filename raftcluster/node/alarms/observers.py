@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from raftcluster.internal.steps import some_names
+from raftcluster.internal.reporting.steps import some_names
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.debouncer import to_line
 

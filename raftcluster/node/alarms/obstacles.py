@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from raftcluster.hosts.firewall.foreign_rules import Obstacle
-from raftcluster.internal.launcher import Launcher
-from raftcluster.internal.steps import Alternative, Condition, HostCommand, Step, simple_step
+from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Step, simple_step
+from raftcluster.internal.system.launcher import Launcher
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 

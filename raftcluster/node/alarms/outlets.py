@@ -8,7 +8,7 @@ import subprocess
 from contextlib import suppress
 from typing import Final
 
-from raftcluster.internal.supervision import allowing_sigpipe
+from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.node.alarms.ledger import AlarmChange
 from raftcluster.notifications import limits as notifications_limits
 from raftcluster.notifications.api import Notifications

@@ -13,9 +13,9 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.launcher import Launcher
-from raftcluster.membership.advice import MemberStanding
-from raftcluster.membership.tables import ClusterTables, ClusterView
+from raftcluster.internal.system.launcher import Launcher
+from raftcluster.membership.reporting.advice import MemberStanding
+from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.node.alarms.busy_threads import BusyThreads
 from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch

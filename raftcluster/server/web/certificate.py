@@ -13,8 +13,8 @@ from typing import Final
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.file_status import exists
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.system.file_status import exists
 from raftcluster.node.node import CoreNode
 from raftcluster.transport import certificates, tls
 

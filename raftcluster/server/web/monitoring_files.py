@@ -9,7 +9,7 @@ from importlib.resources import files
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.internal.panels import Figure, Plot, now
+from raftcluster.internal.reporting.panels import Figure, Plot, now
 
 _RULE_INDENT: Final = " " * 6
 _PLACE_OF_RULES: Final = f"{_RULE_INDENT}# The rules of the extensions go here.\n"

@@ -16,7 +16,7 @@ from tornado.web import RequestHandler
 
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.extension import Route
-from raftcluster.internal.reading import Reading
+from raftcluster.internal.concurrency.reading import Reading
 from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode

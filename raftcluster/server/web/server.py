@@ -12,8 +12,9 @@ from tornado.iostream import IOStream
 from tornado.web import Application
 
 from raftcluster.errors import AddressInUse
-from raftcluster.internal import forks, limits
+from raftcluster.internal import limits
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import LoopThread, repeat
 from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.node.node import CoreNode

@@ -19,7 +19,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.server.web import desk_links
 
 if TYPE_CHECKING:

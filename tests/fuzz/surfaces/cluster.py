@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from raftcluster.machine import ReadTables
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.tables import ClusterView
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.state.tables import ClusterView
 from tests.fuzz.commands import agree
 from tests.fuzz.source import Source
 from tests.support.cluster_log import genesis, key, minting, vouch

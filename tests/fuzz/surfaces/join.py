@@ -16,7 +16,6 @@ from typing import Any, cast
 
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
-from raftcluster.membership import manifest_chain
 from raftcluster.membership.joining import join
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.joining.join_protocol import (
@@ -27,11 +26,12 @@ from raftcluster.membership.joining.join_protocol import (
     proof_message,
     receive_bundle,
 )
-from raftcluster.membership.keystore import UNNUMBERED, Keystore
-from raftcluster.membership.machine import ClusterMachine
-from raftcluster.membership.manifests import ManifestLink
-from raftcluster.membership.node_record import own_fields
-from raftcluster.membership.recovery_statement import RecoveryStatement
+from raftcluster.membership.joining.node_record import own_fields
+from raftcluster.membership.state.machine import ClusterMachine
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
+from raftcluster.membership.trust.manifests import ManifestLink
+from raftcluster.membership.trust.recovery_statement import RecoveryStatement
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import certificates
 from raftcluster.transport.certificates import Token

@@ -12,7 +12,7 @@ import pytest
 from raftcluster.hosts.installation import installed_software
 from raftcluster.hosts.installation.installed_software import Software
 from raftcluster.hosts.installation.paths import HostPaths
-from raftcluster.membership.cleanup import MARKER
+from raftcluster.membership.teardown.cleanup import MARKER
 
 RELEASE = "releases/0123456789abcdef"
 

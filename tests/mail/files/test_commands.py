@@ -301,7 +301,7 @@ def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatc
         return NodeHealth.from_status(site.cluster[0].status())
 
     thawed = threading.Event()
-    monkeypatch.setattr("raftcluster.internal.jobs.HANG_SECONDS", 0.2)
+    monkeypatch.setattr("raftcluster.internal.concurrency.jobs.HANG_SECONDS", 0.2)
     monkeypatch.setattr(writer, "sync_directory", lambda folder: thawed.wait(60))
     try:
         site.cluster[0].files.put("r.txt", ANN)

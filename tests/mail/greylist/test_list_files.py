@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from raftcluster import codec
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import FeatureGate
+from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.mail.greylist.lists import file_tables
 from raftcluster.mail.greylist.lists.api import GreylistLists

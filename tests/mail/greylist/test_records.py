@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from raftcluster import codec
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.request_ids import once, request_id
+from raftcluster.internal.retries.request_ids import once, request_id
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.lists.rules import without_extension

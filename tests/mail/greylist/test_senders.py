@@ -12,7 +12,7 @@ import pytest
 
 from raftcluster.codec import pack
 from raftcluster.errors import Rejected, Unavailable
-from raftcluster.internal.feature_gate import FeatureGate
+from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine import aliases, check

@@ -19,8 +19,8 @@ import trustme
 
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Rejected
-from raftcluster.internal import jobs
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency import jobs
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import exporter, files, target, writer

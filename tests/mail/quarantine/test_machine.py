@@ -12,7 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invaria
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import Inspectable, StateMachine
 from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine.envelope import Envelope

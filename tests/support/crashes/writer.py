@@ -50,7 +50,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal import failpoints, limits
 from raftcluster.internal.host import Consistency
 from raftcluster.mail.greylist.verdict import Verdict
-from raftcluster.membership.keystore import Keystore
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.node.node import READY_SECONDS
 from tests.support.digests import digest
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, spell_address, to_address, with_brackets
-from raftcluster.internal.variables import read_variable
+from raftcluster.internal.system.variables import read_variable
 from raftcluster.mail.greylist.dns.facts import ClientAddress
 
 VARIABLE: Final = "RAFTCLUSTER_NAMESERVERS"

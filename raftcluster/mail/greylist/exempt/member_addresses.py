@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from raftcluster.extension import NodeContext
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport import sockets
 
 LOOK_UP_SECONDS: Final = 300.0

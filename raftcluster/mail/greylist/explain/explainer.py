@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.host import Consistency, Host, Outage
+from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from raftcluster.internal.file_status import is_file
+from raftcluster.internal.system.file_status import is_file
 from raftcluster.mail.greylist.importers.sources import output_of, text_lines
 
 _MAGIC: Final = bytes.fromhex("00053162")

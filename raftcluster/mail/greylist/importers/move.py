@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.mail.greylist.importers import postgrey, rspamd, sqlgrey, triplet_csv
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.rows import InventoryRows

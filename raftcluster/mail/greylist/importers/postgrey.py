@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.file_status import exists, is_dir
+from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.mail.greylist.importers import berkeley_db, postgrey_options
 from raftcluster.mail.greylist.importers.inventory import ROW_ERRORS, Inventory
 from raftcluster.mail.greylist.importers.sources import opened, text_blocks, text_lines

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import read_options
 from raftcluster.mail.greylist.machine.settings import DAY, HOUR

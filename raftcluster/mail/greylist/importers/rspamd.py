@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.file_status import exists, is_socket
+from raftcluster.internal.system.file_status import exists, is_socket
 from raftcluster.mail.greylist.importers import redis_db
 from raftcluster.mail.greylist.importers.inventory import Inventory
 from raftcluster.mail.greylist.importers.sources import head_of, opened, read_options

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.internal.file_status import exists
+from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.greylist.importers import sql_dump
 from raftcluster.mail.greylist.importers.inventory import (
     ROW_ERRORS,

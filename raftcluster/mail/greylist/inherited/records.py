@@ -19,8 +19,8 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal import forks
 from raftcluster.internal.host import Host
+from raftcluster.internal.system import forks
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting
 from raftcluster.mail.greylist.machine.check import KEY_AT, Mail

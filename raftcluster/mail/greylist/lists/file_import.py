@@ -19,8 +19,8 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import invalid, read_limited, to_text
 from raftcluster.internal.limits import KIB
-from raftcluster.internal.request_ids import draws_one_id
-from raftcluster.internal.upload_pace import UploadPace
+from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.throttling.upload_pace import UploadPace
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.file_syntax import ABOUT, Entries, SkippedLine, guess_about, parse

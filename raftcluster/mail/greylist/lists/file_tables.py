@@ -19,7 +19,7 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.machine_parts import NUMBER, check_row
+from raftcluster.internal.machines.machine_parts import NUMBER, check_row
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.lists import rules

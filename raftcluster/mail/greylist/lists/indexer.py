@@ -23,10 +23,10 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.background import UNTIL_WOKEN, Background
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.own_state import reading_own_state
+from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.internal.waiting.flags import Flag
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS, BriefReads

@@ -24,8 +24,8 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import FeatureGate, GatedMachine
-from raftcluster.internal.machine_parts import NUMBER, STATE, check_counter, put_number, read_number
+from raftcluster.internal.machines.feature_gate import FeatureGate, GatedMachine
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE, check_counter, put_number, read_number
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.lists import file_tables
 from raftcluster.mail.greylist.lists.rules import (

@@ -36,7 +36,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import OPEN, FeatureGate
+from raftcluster.internal.machines.feature_gate import OPEN, FeatureGate
 from raftcluster.mail.greylist.machine.rules import CONTROL, normal_recipient, normal_sender
 
 ALLOW: Final = "allow"

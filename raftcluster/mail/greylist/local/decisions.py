@@ -31,9 +31,9 @@ from typing import Any, Final, NamedTuple
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Rejected, Unavailable
 from raftcluster.internal import limits
-from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.quiet_log import QuietLog
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
 from raftcluster.mail.greylist.local.records import Applied, Correction, LocalAlias, LocalRecord, LocalTable, Own, Rows

@@ -13,7 +13,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
-from raftcluster.internal.machine_parts import NUMBER, STATE
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine.features import FEATURES
 from raftcluster.mail.greylist.machine.record import RECORDS, Record

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any, Final, Protocol
 
 from raftcluster.codec import Value
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.mail.greylist.machine import aliases, check, clients, expiry, record, tombstones
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.native import kernel

@@ -17,7 +17,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Final, NamedTuple
 
-from raftcluster.internal.machine_parts import NUMBER, STATE
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
 

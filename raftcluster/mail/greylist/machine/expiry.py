@@ -14,7 +14,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine.aliases import ALIASES, count_aliases
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord, remove_client

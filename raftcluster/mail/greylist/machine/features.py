@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.feature_gate import FeatureTable
+from raftcluster.internal.machines.feature_gate import FeatureTable
 
 FEATURES: Final = FeatureTable(
     {

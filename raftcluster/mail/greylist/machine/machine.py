@@ -41,8 +41,8 @@ from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import GatedMachine
-from raftcluster.internal.machine_parts import NUMBER, STATE
+from raftcluster.internal.machines.feature_gate import GatedMachine
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail import trail
 from raftcluster.mail.greylist.machine import check, clients, expiry, pace, tombstones

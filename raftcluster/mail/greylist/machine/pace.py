@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.machine_parts import NUMBER, STATE
+from raftcluster.internal.machines.machine_parts import NUMBER, STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine import expiry, tombstones
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.feature_gate import OPEN, FeatureGate
+from raftcluster.internal.machines.feature_gate import OPEN, FeatureGate
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, triplet_of
 

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, get_args, get_ori
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.feature_gate import OPEN, FeatureGate
+from raftcluster.internal.machines.feature_gate import OPEN, FeatureGate
 from raftcluster.mail.greylist.machine.features import FEATURES
 
 MINUTE: Final = 60

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord, forget_client
 from raftcluster.mail.greylist.machine.expiry import RECORDS

@@ -17,7 +17,7 @@ from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
-from raftcluster.internal.request_ids import draws_one_id, outside_once
+from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.envelope.idn import spellings_of

@@ -14,8 +14,8 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
-from raftcluster.internal.quiet_log import QuietLog
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
+from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.envelope.addresses import mailbox_of, plain_address, without_srs
 from raftcluster.mail.greylist.machine.machine import NAME

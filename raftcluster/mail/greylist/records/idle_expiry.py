@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.background import Background
-from raftcluster.internal.feature_gate import FeatureGate
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine import expiry, pace
 from raftcluster.mail.greylist.machine.machine import NAME

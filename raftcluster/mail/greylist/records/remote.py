@@ -9,7 +9,7 @@ from typing import Final
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.codec import Value
 from raftcluster.internal.arguments import invalid
-from raftcluster.internal.request_ids import draws_one_id
+from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.greylist.records.api import Records
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded

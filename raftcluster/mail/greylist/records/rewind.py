@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine import expiry, pace
 from raftcluster.mail.greylist.machine.clients import CLIENTS, ClientRecord

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.internal.duty_cycle import rest_after
+from raftcluster.internal.throttling.duty_cycle import rest_after
 
 SWEEPS_AT_ONCE: Final = 8
 """Maximum number of `sweep` commands that are submitted together, as one round. They share the cost of a log entry."""

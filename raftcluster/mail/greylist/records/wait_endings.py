@@ -38,7 +38,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
-from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender

@@ -13,9 +13,9 @@ from typing import Any
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.mail.greylist.api import Greylist
-from raftcluster.membership.node_record import TWO_HOSTS
+from raftcluster.membership.joining.node_record import TWO_HOSTS
 
 
 class FirstSettings(Background):

@@ -14,8 +14,8 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import FeatureGate
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BriefReads

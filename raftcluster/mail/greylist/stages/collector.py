@@ -13,8 +13,8 @@ from functools import partial
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal import forks
 from raftcluster.internal.arguments import check_deadline
+from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 from raftcluster.errors import Forked, RaftclusterError, Refusal, Rejected
-from raftcluster.internal.jobs import Job
-from raftcluster.internal.supervision import Supervision
+from raftcluster.internal.concurrency.jobs import Job
+from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import pick

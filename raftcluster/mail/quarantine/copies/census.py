@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.extension import MemberLinks
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.threads import ThreadPool
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states

@@ -27,7 +27,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.extension import MemberLinks
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits

@@ -30,8 +30,8 @@ from typing import Final, NamedTuple
 from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.extension import NodeContext
-from raftcluster.internal.background import Background
-from raftcluster.internal.time_jumps import unconfirmed_ms
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.ids import id_at, time_of

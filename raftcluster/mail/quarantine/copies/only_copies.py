@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.background import Background
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.copies.backlog import Count, count
 from raftcluster.mail.quarantine.copies.copies import Copies, ReadMembers

@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from raftcluster.internal.duty_cycle import rest_after
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine.id_set import IdSet

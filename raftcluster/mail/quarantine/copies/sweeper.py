@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, QuarantineAct, read_acts

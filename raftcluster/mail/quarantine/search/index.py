@@ -23,10 +23,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Unavailable
-from raftcluster.internal.background import Background
-from raftcluster.internal.backward_scan import scan_back
+from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.machine_parts import NUMBER, read_number
+from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.internal.machines.machine_parts import NUMBER, read_number
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store

@@ -9,10 +9,10 @@ from typing import BinaryIO, Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.errors import RaftclusterError
-from raftcluster.internal.backward_scan import scan_back
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.machine_parts import NUMBER
+from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.headers import QUARANTINE_HEADER_BYTES, header_end, read_headers
 from raftcluster.mail.quarantine.machine import (

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster import codec
-from raftcluster.internal.backward_scan import scan_back
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
 from raftcluster.mail.quarantine.search.matching import Terms

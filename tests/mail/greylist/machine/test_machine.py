@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from raftcluster import codec
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.feature_gate import FeatureGate
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.feature_gate import FeatureGate
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.check import CHECK_BYTES, HASHED, HEAD, NULL_SENDER, CheckOutcome, command
 from raftcluster.mail.greylist.machine.clients import CLIENTS

@@ -9,8 +9,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftcluster.consensus.cluster_time import IDLE_STAMP_MS
-from raftcluster.internal.feature_gate import OPEN
-from raftcluster.internal.machine_parts import STATE
+from raftcluster.internal.machines.feature_gate import OPEN
+from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.mail.greylist.machine import expiry, pace, tombstones
 from raftcluster.mail.greylist.machine.record import RECORDS
 from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry

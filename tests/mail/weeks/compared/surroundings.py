@@ -17,7 +17,7 @@ from collections import defaultdict
 from typing import Any
 
 from raftcluster.internal import limits
-from raftcluster.internal.background import UNTIL_WOKEN, Background
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from tests.support.helpers import PATIENCE_SECONDS
 
 START = 1_798_200_000

@@ -1,0 +1,176 @@
+"""Supervision of a node's threads: an unexpected exception (a *defect*) is logged and raises the `background` alarm.
+
+Several nodes can share a process, so each has its own `Supervision`. A part belongs to the supervision in whose
+`adopting` block, or on whose threads, it was constructed. A part that belongs to no node, as in a worker, only logs its
+defects.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context, ContextVar
+from typing import Final
+
+from raftcluster.internal.concurrency.jobs import Jobs
+
+FIRST_RETRY_SECONDS: Final = 1.0
+"""Initial backoff after an unexpected exception. It doubles while the exception recurs."""
+LONGEST_RETRY_SECONDS: Final = 30.0
+"""Maximum backoff after an unexpected exception."""
+STEADY_SECONDS: Final = 10.0
+"""How long a failed thread must work again before its alarm clears.
+
+This ensures that a single failure is announced, and that a recurring one is announced only once.
+"""
+REFUSAL_SECONDS: Final = 60.0
+"""How long the alarm about refused workers lasts after the last refusal."""
+
+log = logging.getLogger("raftcluster.background")
+
+_current: Final[ContextVar[Supervision | None]] = ContextVar("raftcluster.supervision", default=None)
+
+
+def join_thread(thread: threading.Thread | None, seconds: float | None = None) -> None:
+    """Wait for a thread to exit, unless it is the current thread, or Python is shutting down and has frozen it."""
+    if (
+        thread is not None
+        and not sys.is_finalizing()
+        and thread.is_alive()
+        and thread is not threading.current_thread()
+    ):
+        thread.join(seconds)
+
+
+class Supervision:
+    """Tracks which parts and jobs of one node are failing. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.jobs = Jobs()
+        self._failed: set[SupervisedPart] = set()
+        self._lock = threading.Lock()
+        self._refusal = ""
+        self._refusal_ends = -math.inf
+
+    @staticmethod
+    def current() -> Supervision:
+        """Return the supervision of the enclosing `adopting` block, or a new one if there is no such block.
+
+        Code that creates threads later, outside that block, must keep the result.
+        """
+        return _current.get() or Supervision()
+
+    @contextmanager
+    def adopting(self) -> Iterator[None]:
+        """Attach every `SupervisedPart` that this thread creates within the block to this supervision."""
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
+
+    def add_failed(self, part: SupervisedPart) -> None:
+        """Include this part in the alarm for as long as it reports a problem."""
+        with self._lock:
+            self._failed.add(part)
+
+    def note_refused_worker(self, text: str) -> None:
+        """Raise the alarm `workers-refused` for the next `REFUSAL_SECONDS`."""
+        self._refusal = text
+        self._refusal_ends = time.monotonic() + REFUSAL_SECONDS
+
+    def troubles(self) -> dict[str, str]:
+        """Return the alarm texts by alarm code. The result is empty if all parts work."""
+        with self._lock:
+            texts = {part: text for part in self._failed if (text := part.trouble)}
+            self._failed = set(texts)
+        troubles: dict[str, str] = {}
+        for code, text in sorted([*self.jobs.troubles(), *(("background", text) for text in texts.values())]):
+            troubles[code] = f"{troubles[code]}; {text}" if code in troubles else text
+        if time.monotonic() < self._refusal_ends:
+            troubles["workers-refused"] = self._refusal
+        return troubles
+
+
+class SupervisedPart:
+    """The health of one supervised thread. That thread reports to this object, and any thread may read `trouble`."""
+
+    def __init__(self, thread_name: str) -> None:
+        self.name = thread_name
+        self._supervision = Supervision.current()
+        self._trouble = ""
+        # Monotonic time when the alarm clears. Infinite from a defect until the part works again.
+        self._alarm_clears_at = -math.inf
+        self._pause = 0.0
+
+    @property
+    def trouble(self) -> str:
+        """What is wrong with the part, or "" if it is healthy."""
+        return self._trouble if time.monotonic() < self._alarm_clears_at else ""
+
+    def new_thread(self, work: Callable[[], object]) -> threading.Thread:
+        """Return a daemon thread for `work`, not yet started. If `work` raises, the alarm stays until a restart."""
+
+        def run() -> None:
+            _block_sigpipe()
+            try:
+                with self._supervision.adopting():
+                    work()
+            except BaseException as error:  # noqa: BLE001 - A thread would end without a word at `SystemExit`.
+                self._report(f"the thread {self.name} has ended with {type(error).__name__}", error)
+
+        # Since Python 3.14, a thread may inherit its creator's context, and with it the ids of `once`.
+        return threading.Thread(target=Context().run, args=(run,), name=self.name, daemon=True)
+
+    def note_defect(self, error: BaseException) -> float:
+        """Report an unexpected exception, and return the seconds to pause before the next attempt."""
+        self._pause = min(2 * self._pause, LONGEST_RETRY_SECONDS) if self.trouble else FIRST_RETRY_SECONDS
+        self._report(f"the thread {self.name} has failed with {type(error).__name__}, and tries again", error)
+        return self._pause
+
+    def note_working(self) -> None:
+        """Report that the part has done its work, or has none left."""
+        if self._alarm_clears_at == math.inf:
+            self._alarm_clears_at = time.monotonic() + STEADY_SECONDS
+            log.info("the thread %s no longer fails", self.name)
+
+    def _report(self, trouble: str, error: BaseException) -> None:
+        """Raise the alarm and log the exception. The alarm omits the message, which may quote mail or a secret."""
+        is_repeated = trouble == self.trouble
+        self._trouble = trouble
+        self._alarm_clears_at = math.inf
+        self._supervision.add_failed(self)
+        log.error("%s", trouble, exc_info=None if is_repeated else error)
+
+
+def _block_sigpipe() -> None:
+    """Make this thread's writes to a closed peer raise an error, even if SIGPIPE is fatal in the application."""
+    if threading.get_native_id() != os.getpid():  # In a greenlet, this would affect the application's main thread.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])
+
+
+@contextmanager
+def allowing_sigpipe() -> Iterator[None]:
+    """Unblock SIGPIPE around code that may start a process, such as an application's function.
+
+    A child inherits the signal mask of the thread that starts it. With SIGPIPE blocked, the writer in the child's
+    pipeline would outlive the reader. If SIGPIPE is fatal in the application, it stays blocked, because it would kill
+    the node too.
+    """
+    is_fatal = signal.getsignal(signal.SIGPIPE) == signal.SIG_DFL
+    if is_fatal or signal.SIGPIPE not in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+        yield
+        return
+    signal.sigtimedwait([signal.SIGPIPE], 0)  # An earlier write to a closed peer may have left the signal pending.
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGPIPE])
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])

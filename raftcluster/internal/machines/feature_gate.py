@@ -1,0 +1,134 @@
+"""Feature flags for additions to replicated behavior, and the gate that hides an addition until it is enabled.
+
+Any member can put any command into the log, and results are replicated state, down to the text of a rejection. Until a
+feature is enabled, a state machine therefore responds exactly like a version without it. See
+`membership.state.features` for how features are enabled, and CONTRIBUTING.md for how to add one.
+
+This module is pure: it uses no clock and does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import Final
+
+from raftcluster.codec import Value, unpack
+from raftcluster.machine import ReadTables
+
+
+class FeatureTable:
+    """The features of a state machine, each with the *additions* that it enables, such as new commands.
+
+    A feature must never change once it is released.
+    """
+
+    def __init__(self, additions: Mapping[str, Sequence[str]], by_default: Sequence[str] = ()) -> None:
+        """Declare the features.
+
+        Args:
+            additions: The additions of each feature. An addition is written as its category, a space and its name, such
+                as `jobs command pause` for the command `pause` of the state machine `jobs`.
+            by_default: The library's own features that are enabled automatically as soon as all members support them.
+                An application's features are always enabled automatically.
+        """
+        self.additions = additions
+        self.by_default = by_default
+        self.feature_of = {addition: feature for feature, its in additions.items() for addition in its}
+
+    def needed_for(self, category: str, names: Iterable[Value]) -> list[str]:
+        """Return the features that must be enabled before a command may use the given names from `category`."""
+        additions = (f"{category} {name}" for name in names if type(name) is str)
+        return sorted({self.feature_of[each] for each in additions if each in self.feature_of})
+
+
+NO_FEATURES: Final = FeatureTable({})
+
+CORE_FEATURES: Final = FeatureTable(
+    {
+        "raftcluster.batches": ["engine rule batch"],
+        "raftcluster.id-per-command": ["engine rule id-per-command"],
+        "raftcluster.migrations": [],  # Each migration is a separate feature: see `migration`.
+        "raftcluster.observers": [
+            "cluster command amend-without",
+            "cluster command demoted",
+            "cluster command invite-observer",
+            "cluster command role",
+            "cluster command standing",
+            "cluster fact demoting",
+            "cluster fact observer-tokens",
+            "cluster fact standing",
+            "cluster rule observer",
+        ],
+        "raftcluster.pinned-commands": ["engine rule pin"],
+        "raftcluster.preferred-leaders": ["cluster command prefer", "cluster fact preferred"],
+        "raftcluster.rename-member": ["cluster command name"],
+        "raftcluster.rename-product": ["cluster command product", "cluster fact former-product"],
+    },
+    by_default=["raftcluster.id-per-command"],
+)
+"""The features of the engine and of the membership state machine."""
+
+
+@lru_cache(4)
+def _features_in(row: bytes) -> Value:
+    return unpack(row)
+
+
+def enabled_features(cluster: ReadTables) -> Sequence[str]:
+    """Return the enabled features, given the tables of the `cluster` state machine."""
+    row = cluster.get("facts", b"enabled")
+    return () if row is None else _features_in(row)
+
+
+class FeatureGate:
+    """Tells a state machine which additions it may use at the current position in the log.
+
+    Used on the thread that applies the log.
+    """
+
+    def __init__(self, cluster: ReadTables | None, features: FeatureTable) -> None:
+        """Look up `features` in the tables of the `cluster` state machine. If `cluster` is None, nothing is hidden."""
+        self._cluster = cluster
+        self._feature_of = features.feature_of
+
+    def is_enabled(self, feature: str) -> bool:
+        """Return True if the cluster has enabled the feature. This reads a row, so check once for many commands."""
+        return self._cluster is None or feature in enabled_features(self._cluster)
+
+    def is_hidden(self, category: str, name: Value) -> bool:
+        """Return True if `name` in `category` belongs to a feature that is not enabled."""
+        feature = self._feature_of.get(f"{category} {name}") if type(name) is str else None
+        return feature is not None and not self.is_enabled(feature)
+
+    def visible(self, category: str, names: Iterable[str]) -> list[str]:
+        """Return `names` without those that belong to a feature that is not enabled.
+
+        These are the names that a state machine may accept, and may list in a rejection.
+        """
+        return [name for name in names if not self.is_hidden(category, name)]
+
+    def command(self, machine: str, command: Value) -> Value:
+        """Return `command`, or None if its verb belongs to a feature that is not enabled.
+
+        The state machine rejects None like any unknown command.
+        """
+        is_hidden = isinstance(command, list) and command and self.is_hidden(f"{machine} command", command[0])
+        return None if is_hidden else command
+
+
+OPEN: Final = FeatureGate(None, NO_FEATURES)
+"""A gate that hides nothing, for validating commands outside `apply`."""
+
+
+class GatedMachine:
+    """Base class for state machines that the node treats like its built-in ones.
+
+    Such a machine may define `apply_many`, its calls are not timed, and other processes can only reach it through its
+    extension's calls. Each instance serves one node.
+    """
+
+    features: FeatureTable = NO_FEATURES
+    """The features that this version of the machine supports."""
+    gate: FeatureGate = OPEN
+    """The gate for `features`. The node sets it before applying the first entry."""

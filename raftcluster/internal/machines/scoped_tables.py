@@ -1,0 +1,50 @@
+"""A table wrapper that an application's query can only use while it runs.
+
+A later read would race with the tick thread's writes.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+from raftcluster.errors import Rejected
+from raftcluster.internal import limits
+from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.machine import ReadTables
+
+T = TypeVar("T")
+
+
+class _ScopedTables:
+    def __init__(self, tables: ReadTables) -> None:
+        self._tables = tables
+        self.thread: int | None = threading.get_ident()
+        """The thread that runs the query, or None once the query has ended."""
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        return self._checked().get(table, key)
+
+    def scan(
+        self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
+    ) -> list[tuple[bytes, bytes]]:
+        return self._checked().scan(table, start, stop, limit)
+
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return scan_back(self._checked(), table, start, stop, limit)
+
+    def _checked(self) -> ReadTables:
+        if threading.get_ident() != self.thread:
+            remedy = "read all rows in the function; return a list, not the tables or a generator"
+            raise Rejected("the tables are used outside their query", subject="query", remedy=remedy)
+        return self._tables
+
+
+def run_scoped(read: Callable[[ReadTables, int], T], tables: ReadTables, time: int) -> T:
+    """Call `read(tables, time)`, with tables that raise `Rejected` if used afterward or from another thread."""
+    scoped = _ScopedTables(tables)
+    try:
+        return read(scoped, time)
+    finally:
+        scoped.thread = None

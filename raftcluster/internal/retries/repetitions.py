@@ -1,0 +1,26 @@
+"""Detects retries of calls that the cluster has already applied.
+
+A precondition check before a proposal may see the effect of the call's first attempt, such as a file that is already
+removed. It must not reject the retry, because `once` promises the first result. The node has that result as soon as it
+has the effect, so no quorum is needed. The lookup proposes nothing, so a rejected call leaves its request id unused.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol, runtime_checkable
+
+from raftcluster.internal.host import Host
+from raftcluster.internal.retries.request_ids import upcoming_id
+
+
+@runtime_checkable
+class _KeepsResults(Protocol):
+    """A host that can look up stored results. A node's `Runtime` can; an application's own `Host` need not."""
+
+    def has_result(self, ident: bytes) -> bool: ...
+
+
+def is_repetition(host: Host, ident: bytes | None = None) -> bool:
+    """Return True if the node has a result for the request id, which defaults to that of the next command."""
+    ident = ident or upcoming_id()
+    return ident is not None and isinstance(host, _KeepsResults) and host.has_result(ident)

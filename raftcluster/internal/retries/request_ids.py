@@ -1,0 +1,273 @@
+"""Request ids, which let a caller retry a command without it being applied twice.
+
+There is one rule: in a `once` block, each call that can change the cluster draws exactly one id, and no other call
+draws any. Code that proposes a command gets its id from `request_id`. A method that may propose several commands, or
+none, is decorated with `draws_one_id`. As a result, the later calls in a block get the same ids in every attempt, on a
+node or on a worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar, copy_context
+from functools import partial, wraps
+from hashlib import blake2b, sha256
+from itertools import count
+from typing import Any, Final, TypeVar, cast
+from uuid import UUID
+
+from raftcluster.errors import Rejected
+from raftcluster.internal.host import ID_BYTES as ID_BYTES
+from raftcluster.internal.throttling.quiet_log import QuietLog
+
+F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
+
+_warnings: Final = QuietLog(logging.getLogger("raftcluster.once"))
+
+
+class _Ids:
+    """The sequence of request ids for one `with` block, such as a `once` block.
+
+    A task inherits this object, but gets no ids from it after the block has ended. A forked process gets none at all.
+    """
+
+    def __init__(self, id_at: Callable[[int], bytes], *, is_of_program: bool = False) -> None:
+        self.is_open = True
+        self._id_at = id_at
+        self._numbers = count(1)
+        self._drawn = 0
+        self._process = os.getpid()
+        self._is_of_program = is_of_program
+        self._first_caller: object = None
+
+    def draw(self) -> bytes | None:
+        if not self._is_usable():
+            return None
+        if self._is_of_program:
+            self._warn_of_second_caller()
+        number = next(self._numbers)
+        self._drawn = number
+        return self._id_at(number)
+
+    def upcoming(self) -> bytes | None:
+        return self._id_at(self._drawn + 1) if self._is_usable() else None
+
+    def _is_usable(self) -> bool:
+        return self.is_open and os.getpid() == self._process
+
+    def _warn_of_second_caller(self) -> None:
+        caller = current_caller()
+        if self._first_caller is None:
+            self._first_caller = caller
+        elif caller is not self._first_caller:
+            _warnings.warning(
+                "several tasks or threads send commands in one `once` block. If their order can differ in a retry, "
+                "one command is applied twice and another is lost. Give each its own block, "
+                'such as `with once(f"{request}/{recipient}")`'
+            )
+
+
+_ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
+first_attempt_index: Final[ContextVar[int | None]] = ContextVar("raftcluster.first_attempt_index", default=None)
+"""While a node executes a retry of a worker's call, the log index at which the first attempt started."""
+
+
+@contextmanager
+def once(ident: str | bytes | UUID) -> Iterator[None]:
+    """Make a `with` block safe to retry: each command in it is applied once, however often the block runs.
+
+        request = os.urandom(16)
+        with once(request):                            # After `OutcomeUnknown`, run this again with the same id.
+            node.config.set("antispam/threshold", 5)
+
+    Each call in the block that can change the cluster gets a request id, which is derived from `ident` and the order of
+    these calls. A retry must therefore make the same changes in the same order, on any node or worker. It may read
+    whatever it likes. A command that was already applied returns its first result, even if its arguments have changed.
+    A command whose id was used for another object or method is not applied, and raises `Rejected` with the code
+    `id-reused`.
+
+    Concurrent tasks have no fixed order, so each needs its own block. The block does not cover a task that outlives it,
+    or a process that is forked inside it.
+
+    The cluster keeps the results of its last 65,536 commands, up to 64 MiB in total. A command that is retried later
+    than that can be applied again, unless the same `Node` or `Worker` saw it end in `OutcomeUnknown`.
+
+    Leases, invitations and the claim on a held message are exempt: each attempt gets its own.
+
+    Args:
+        ident: A string, a UUID or 16 bytes that identify this piece of work forever. Never reuse it for other work.
+
+    Raises:
+        Rejected: `ident` is empty, or is not a string, a UUID or 16 bytes.
+    """
+    if ident == "":
+        raise Rejected("an empty text names no piece of work", subject="request id", remedy="give each its own text")
+    if isinstance(ident, str):
+        ident = sha256(ident.encode("utf-8", "surrogatepass")).digest()[:ID_BYTES]
+    first = ident.bytes if isinstance(ident, UUID) else ident
+    check_request_id(first)
+    with _drawing_from(_Ids(partial(_derive, first, ""), is_of_program=True)):
+        yield
+
+
+def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
+    """Return a context manager that derives the request ids of its commands from `ident`.
+
+    `ident` is the one request id of the call `name`. The first command gets `ident` itself.
+    """
+    return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
+
+
+def run_repetition(first_index: int | None, work: Callable[[], T]) -> T:
+    """Run `work`, which may be the retry of a worker's call, and return its result.
+
+    Unless `first_index` is None, an earlier attempt may have applied the commands of `work` after that log index.
+    """
+    if first_index is None:
+        return work()
+    context = copy_context()
+    context.run(first_attempt_index.set, first_index)
+    return context.run(work)
+
+
+def _derive(first: bytes, name: str, number: int) -> bytes:
+    """Derive the `number`-th request id from `first`.
+
+    `name` keeps the ids within a call distinct from those of the enclosing block.
+    """
+    if number == 1:
+        return first
+    return blake2b(first + name.encode(), digest_size=ID_BYTES, salt=number.to_bytes(ID_BYTES, "big")).digest()
+
+
+@contextmanager
+def _drawing_from(ids: _Ids | None) -> Iterator[None]:
+    outer = _ids.get()
+    try:
+        _ids.set(ids)
+        yield
+    finally:
+        if ids is not None:
+            ids.is_open = False
+        if _ids.get() is ids:  # After an interrupt, the garbage collector may run this during another block.
+            _ids.set(outer)
+
+
+def draws_one_id(method: F) -> F:
+    """Decorate a method so that it uses exactly one id of a `once` block, however many commands it proposes."""
+    name = method.__name__
+
+    def with_ids(arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        with ids_within(request_id(None), name):
+            return method(*arguments, **named)
+
+    @wraps(method)
+    def blocking(*arguments: Any, **named: Any) -> Any:
+        if _ids.get() is None:
+            return method(*arguments, **named)
+        return copy_context().run(with_ids, arguments, named)  # So that no interrupt can leave the inner ids active.
+
+    @wraps(method)
+    async def awaited(*arguments: Any, **named: Any) -> Any:
+        with ids_within(request_id(None), name.removeprefix("a")):
+            return await method(*arguments, **named)
+
+    marked: Any = awaited if inspect.iscoroutinefunction(method) else blocking
+    marked.__kwdefaults__ = method.__kwdefaults__  # Async twins and clients read the default deadline from it.
+    vars(marked)["_draws_id"] = True
+    return cast(F, marked)
+
+
+def is_drawing(method: object) -> bool:
+    """Return True if the method is decorated with `draws_one_id`."""
+    return hasattr(method, "_draws_id")
+
+
+@contextmanager
+def exempt_from_once() -> Iterator[None]:
+    """Give the commands in this block fresh ids, even inside `once`.
+
+    Use this for a call that grants something, such as a lease, where the stored result of an earlier attempt would be
+    mistaken for a new grant. The block uses exactly one id of the enclosing `once`, however many commands it proposes.
+    """
+    request_id(None)
+    with outside_once():
+        yield
+
+
+def outside_once() -> AbstractContextManager[None]:
+    """Give the commands in this block fresh ids, without using any id of the enclosing `once`.
+
+    Use this for idempotent preparation that a retry skips if it is already done, such as an upload. If it drew ids, the
+    later commands would get different ones in the retry.
+    """
+    return _drawing_from(None)
+
+
+class RepeatedIds:
+    """Gives the commands of every `attempt` the same request ids, so that retrying an unknown outcome is safe.
+
+    Inside `once`, these are the block's next ids, just as they would be without retries.
+    """
+
+    def __init__(self) -> None:
+        self._surrounding = _ids.get()
+        self._drawn: dict[int, bytes] = {}
+
+    def attempt(self) -> AbstractContextManager[None]:
+        """Return a context manager for one attempt."""
+        return _drawing_from(_Ids(self._id))
+
+    def _id(self, number: int) -> bytes:
+        if number not in self._drawn:
+            drawn = None if self._surrounding is None else self._surrounding.draw()
+            self._drawn[number] = drawn or os.urandom(ID_BYTES)
+        return self._drawn[number]
+
+
+def current_caller() -> object:
+    """Return the current asyncio task, or the current thread if there is none."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # No event loop runs on this thread.
+        task = None
+    return task or threading.current_thread()
+
+
+def from_uuid(given: bytes | UUID | None) -> bytes | None:
+    """Convert a request id given as a UUID to bytes. Return any other value unchanged."""
+    return given.bytes if isinstance(given, UUID) else given
+
+
+def check_request_id(given: object) -> None:
+    """Raise `Rejected` unless `given` is a request id. The remedy explains how to create a valid one."""
+    if type(given) is bytes and len(given) == ID_BYTES:
+        return
+    if isinstance(given, str):
+        remedy = f"derive one from the text: hashlib.sha256(text.encode()).digest()[:{ID_BYTES}]"
+    else:
+        remedy = f"make one with uuid4() or os.urandom({ID_BYTES}), and keep it for the retry"
+    found = f"{len(given)} bytes" if type(given) is bytes else f"of type {type(given).__name__}"
+    raise Rejected(f"a request id has {ID_BYTES} bytes, and this one is {found}", subject="request id", remedy=remedy)
+
+
+def upcoming_id() -> bytes | None:
+    """Return the id that the next command will draw, without consuming it, or None outside `once`."""
+    ids = _ids.get()
+    return None if ids is None else ids.upcoming()
+
+
+def request_id(chosen: bytes | None) -> bytes | None:
+    """Return the request id for the next command.
+
+    This is `chosen` if the caller chose one, otherwise the next id of the enclosing `once`, or None outside `once`.
+    """
+    ids = _ids.get()
+    return chosen if chosen is not None or ids is None else ids.draw()

@@ -1,0 +1,1 @@
+"""Rate limits for background work, uploads, log lines and progress messages."""

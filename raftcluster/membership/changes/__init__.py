@@ -1,0 +1,1 @@
+"""Changes to an existing member: promotion to voter, a new role, a new address, and removal."""

@@ -1,0 +1,194 @@
+"""Address changes: a node that was started at a new address announces it to the cluster.
+
+The other members may be unable to link with the node, because they dial its old address and may not accept a link from
+it. The node therefore also opens mutually authenticated streams to its peers, and the peer that answers proposes the
+new address on its behalf.
+
+node.json has `"announce": true` until the cluster has recorded the address in `"advertise"`.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from contextlib import closing
+from ipaddress import ip_address
+from typing import Any, Final
+
+from raftcluster.codec import Value
+from raftcluster.errors import FrameError, RaftclusterError, Rejected
+from raftcluster.internal.arguments import is_address, to_address
+from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.host import Host
+from raftcluster.membership.joining.admission import peer_host
+from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.tables import ClusterView, check_address
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport import sockets
+from raftcluster.transport.ports import Address
+from raftcluster.transport.stream import Stream
+
+log = logging.getLogger("raftcluster.cluster")
+
+RETRY_INTERVAL: Final = 1.0
+"""Seconds between announcements, until the tables have the new address."""
+ANSWER_TIMEOUT: Final = 5.0
+"""Timeout in seconds for a peer's answer to an announcement."""
+PROPOSE_TIMEOUT: Final = 2.0
+"""Timeout in seconds for committing a new address."""
+REASON: Final = "it was started at another address"
+
+
+def readdress(
+    path: str | os.PathLike[str],
+    listen: Address | str | None = None,
+    advertise: Address | str | None = None,
+    *,
+    check: bool = False,
+) -> None:
+    """Change the addresses of a stopped node. On its next start, the node uses them and notifies the cluster.
+
+    Args:
+        path: The node's data directory.
+        listen: The new address to listen on, as `(host, port)` or `"host:port"`. None leaves it unchanged.
+        advertise: The new address at which the other members reach the node. None leaves it unchanged, unless it was
+            equal to the listening address. In that case it follows `listen`, or only the port of `listen` if that is a
+            wildcard address.
+        check: If true, store a change only if this host can listen on the address right now.
+
+    Raises:
+        Rejected: An address is invalid.
+        StorageRefusal: The directory is in use by a node, or is not a data directory.
+        AddressInUse, MissingPrivilege: `check` is set, and this host cannot listen on the address.
+    """
+    with DataDirectory.open(path) as directory:
+        node = directory.read_node()
+        old_listen = _address(node["listen"])
+        old_advertise = _address(node["advertise"])
+        new_listen = to_address(listen or old_listen, "listen")
+        default_advertise = _default_advertise(old_listen, old_advertise, new_listen)
+        new_advertise = to_address(advertise or default_advertise, "advertise")
+        check_address(*new_listen)
+        check_address(*new_advertise)
+        new_listen = listening_for(new_listen, new_advertise[0])
+        if new_listen == old_listen and new_advertise == old_advertise:
+            return
+        if check:
+            sockets.listen(new_listen).close()
+        # An earlier change that the cluster has not recorded yet still has to be announced.
+        announce = node.get("announce", False) or new_advertise != old_advertise
+        changes = {"listen": list(new_listen), "advertise": list(new_advertise), "announce": announce}
+        directory.write_node({**node, **changes})
+
+
+def _default_advertise(old_listen: Address, old_advertise: Address, new_listen: Address) -> Address:
+    """Return the default address to advertise. It follows the listening address if the two were equal before."""
+    if old_advertise != old_listen:
+        return old_advertise
+    host, port = new_listen
+    if is_wildcard(host):
+        # A wildcard cannot be advertised, so only the port follows.
+        return old_advertise[0], port
+    return new_listen
+
+
+def listening_for(listen: Address, advertised_host: str) -> Address:
+    """Return `listen`, replacing the IPv4 wildcard with the IPv6 one if `advertised_host` has only IPv6 addresses.
+
+    May block on a DNS lookup.
+    """
+    host, port = listen
+    if host != "0.0.0.0":
+        return listen
+    addresses = sockets.addresses(advertised_host)
+    if addresses and all(":" in address for address in addresses):
+        return "::", port
+    return listen
+
+
+def is_wildcard(host: str) -> bool:
+    """Return True if `host` is a wildcard address such as 0.0.0.0, which cannot be advertised."""
+    return is_address(host) and ip_address(host).is_unspecified
+
+
+def is_unannounced(node: dict[str, Any], view: ClusterView) -> bool:
+    """Return True if `node` (the content of node.json) has a new address that the cluster has not recorded yet."""
+    me = view.members.get(node["node_id"])
+    return bool(node.get("announce")) and me is not None and (me.host, me.port) != _address(node["advertise"])
+
+
+def _address(stored: list[Any]) -> Address:
+    host, port = stored
+    return host, port
+
+
+class AddressAnnouncer(Background):
+    """Announces this node's new address until the cluster records it.
+
+    The thread is started only if `announce` is set in node.json.
+    """
+
+    def __init__(
+        self, host: Host, directory: DataDirectory, node: dict[str, Any], open_stream: Callable[[str, str], Stream]
+    ) -> None:
+        super().__init__(f"move-{host.name}", is_needed=bool(node.get("announce")), postpone_seconds=RETRY_INTERVAL)
+        self._host = host
+        self._directory = directory
+        self._node = node
+        self._open = open_stream
+
+    def _step(self) -> float | None:
+        address = [*self._node["advertise"]]
+        view = self._host.query("cluster", ClusterView.read)
+        me = view.members.get(self._host.id)
+        if me is not None and [me.host, me.port] == address:
+            self._directory.update_node(announce=False)
+            log.info("the cluster has recorded this node's new address %s:%s", *address)
+            return None
+        self._announce(sorted(set(view.live()) - {self._host.id}), address)
+        return RETRY_INTERVAL
+
+    def _announce(self, peers: list[str], address: list[Any]) -> None:
+        """Propose the address. If that fails, ask each peer in turn to propose it on this node's behalf."""
+        try:
+            _propose(self._host, self._host.id, address, self._host.name, self._host.name)
+            return
+        except Rejected as error:
+            log.error("the new address is refused: %s", error)
+        except RaftclusterError as error:
+            log.debug("there is no link to a leader: %s", error)
+        for peer in peers:
+            if self._closed.is_set():
+                return
+            try:
+                with closing(self._open(peer, "join")) as stream:
+                    stream.send({"address": address})
+                    if stream.receive(ANSWER_TIMEOUT) == {"done": True}:
+                        return
+            except RaftclusterError as error:
+                log.debug("%s has not recorded the new address: %s", peer, error)
+
+
+def serve_announcement(host: Host, stream: Stream, asked: Value, on_moved: Callable[[str, Address], None]) -> None:
+    """Record the address that an authenticated member announces in the message `asked`. Runs on a stream thread.
+
+    `on_moved` is called before the address is proposed, because there may be no quorum without a link to that member.
+    """
+    try:
+        address = asked.get("address") if isinstance(asked, dict) else None
+        if not isinstance(address, list) or [type(part) for part in address] != [str, int]:
+            raise FrameError("that is no address", subject=stream.address)
+        check_address(*address)
+        on_moved(stream.peer, (address[0], address[1]))
+        member = host.query("cluster", ClusterView.read).members.get(stream.peer)
+        _propose(host, stream.peer, address, member.name if member else stream.peer, peer_host(stream))
+        stream.send({"done": True})
+    except RaftclusterError as error:
+        log.info("the new address of %s was not recorded: %s", stream.label, error)
+        stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
+
+
+def _propose(host: Host, node_id: str, address: list[Any], author: str, origin: str) -> None:
+    command = attributed(["address", node_id, *address], author, origin, REASON)
+    host.propose("cluster", command, deadline=PROPOSE_TIMEOUT)

@@ -1,0 +1,264 @@
+"""Removal of a member: it loses its vote, then its links, and finally a new certificate generation leaves it out.
+
+    `Members.remove`           checks that the others can commit without the member (`Quorum`) and that no data
+                               is lost with it (`data_loss`), and proposes `leaving`
+    `decide`, on the leader    removes its vote with `RemoveVoter` (a leader that is being removed transfers
+                               leadership first), and proposes `removed` once that is committed
+    `removed`                  marks the member as removed: from this entry on, none of its keys is accepted
+    reconcilers                close their links to it; its own reconciler marks the directory and stops the node
+                               (`StopRemoved`)
+    `decisions.renewal_reason` makes the leader start a generation, which also invalidates the member's certificate
+
+If the other members are too few to endorse that generation without the member, `removed` starts the generation
+immediately. The member endorses it, and is removed when it enters the `switch` phase (see `generations`). The member's
+links stay up until then, because commits may need them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from raftcluster.codec import Value, pack
+from raftcluster.errors import Rejected
+from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
+from raftcluster.membership.state.records import Member, rejected
+from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
+from raftcluster.membership.trust.generations import (
+    advance,
+    busy,
+    endorsement_needed,
+    remove_member,
+    start_generation,
+    with_leaving,
+    without,
+)
+from raftcluster.membership.trust.manifests import Manifest, is_endorsed, majority
+
+DOWN_REMEDY: Final = "start them, or remove those first that are gone for good"
+
+
+# ---- checks before a removal
+
+
+@dataclass(frozen=True, slots=True)
+class Quorum:
+    """The Raft engine's voters, and the members that are up (this node and its linked peers)."""
+
+    voters: frozenset[str]
+    up: frozenset[str]
+
+    def has_quorum(self) -> bool:
+        """Return True if a majority of the voters is up."""
+        return len(self.voters & self.up) >= majority(len(self.voters))
+
+    def can_lose(self, node_id: str) -> bool:
+        """Return True if a majority of the voters other than `node_id` is up."""
+        return Quorum(self.voters - {node_id}, self.up).has_quorum()
+
+    def check_quorum(self, name: str, names: Mapping[str, str]) -> None:
+        """Raise `Rejected`, with the member `name` as its subject, if the cluster currently has no quorum."""
+        if not self.has_quorum():
+            count = len(self.voters)
+            needed = majority(len(self.voters))
+            raise rejected(
+                "no-quorum",
+                f"of {count} voters only {len(self.voters & self.up)} are up, {needed} are "
+                f"needed to decide anything; down: {self._down(self.voters, names)}",
+                subject=name,
+                remedy="start them; if they are gone for good: raftcluster recover",
+            )
+
+    def check_removal(self, node_id: str, names: Mapping[str, str]) -> None:
+        """Raise `Rejected` if the cluster has no quorum now, or would have none without the member `node_id`."""
+        name = names.get(node_id, node_id)
+        self.check_quorum(name, names)
+        remaining = self.voters - {node_id}
+        if not remaining:
+            raise rejected(
+                "would-lose-quorum",
+                f"{name} is the only voter",
+                subject=name,
+                remedy="add another voter first, or destroy the cluster",
+            )
+        if not self.can_lose(node_id):
+            raise rejected(
+                "would-lose-quorum",
+                f"without {name} {majority(len(remaining))} of {len(remaining)} voters are needed "
+                f"and {len(remaining & self.up)} are up; down: {self._down(remaining, names)}",
+                subject=name,
+                remedy=DOWN_REMEDY,
+            )
+
+    def check_endorsers(
+        self, node_id: str, named: Collection[str], awake: Collection[str], names: Mapping[str, str]
+    ) -> None:
+        """Raise `Rejected` if too few voters are up to endorse a generation without the member `node_id`.
+
+        `named` are the voters that the manifest chain names. If too few of the others are even `awake`, the member
+        itself endorses that generation before it is removed, so it must be up.
+        """
+        others = (frozenset(named) & frozenset(awake)) - {node_id}
+        needed = majority(len(named))
+        name = names.get(node_id, node_id)
+        if node_id in named and len(others) < needed and node_id not in self.up:
+            raise rejected(
+                "endorsement-needed",
+                f"{name} is down, and the others are too few to endorse the next certificates without it",
+                subject=name,
+                remedy="start it once more; if it is gone for good: raftcluster recover",
+            )
+        if node_id in named and len(others & self.up) < needed <= len(others):
+            raise rejected(
+                "would-lose-quorum",
+                f"without {name} {needed} of {len(named)} voters must endorse the next certificates "
+                f"and {len(others & self.up)} are up; down: {self._down(others, names)}",
+                subject=name,
+                remedy=DOWN_REMEDY,
+            )
+
+    def _down(self, nodes: frozenset[str], names: Mapping[str, str]) -> str:
+        """Return the comma-separated names of the `nodes` that are down."""
+        return ", ".join(sorted(names.get(node_id, node_id) for node_id in nodes - self.up))
+
+
+def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
+    """Raise `Rejected` if one of two voters has given up its vote for a planned stop.
+
+    `change` describes the operation that needs both voters, for the error message.
+    """
+    for member in view.away(quorum.voters):
+        (partner,) = (view.members[node_id].name for node_id in quorum.voters)
+        raise rejected(
+            "endorsement-needed",
+            f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
+            subject=member.name,
+            remedy=f"if {member.name} has intact data, start it, and try again when it votes; "
+            f"otherwise, stop the node of {partner}, and run raftcluster recover there",
+        )
+
+
+# ---- commands
+
+
+def _leaving(tables: WritableClusterTables, time: int, node_id: str) -> Value:
+    """Start a removal. Members are removed one at a time, so that two removals cannot add up to a lost quorum."""
+    member = _removable(tables, node_id)
+    if member is None:
+        return None
+    other = tables.removing()
+    if other and other != node_id:
+        name = tables.check_member(other).name
+        raise rejected(
+            "change-under-way",
+            f"{name} is being removed: one change of members at a time",
+            subject=name,
+            remedy="try again when it is done; see `raftcluster members`",
+        )
+    # A demotion also takes away a vote. An observer has none, so its removal need not wait for a demotion.
+    if tables.demoting() not in ("", node_id) and member.role != "observer":
+        raise change_under_way(tables.check_member(tables.demoting()))
+    tables.put(FACTS, b"leaving", pack(node_id))
+    return None
+
+
+def change_under_way(member: Member) -> Rejected:
+    """Return the error for a membership change that must wait until `member` has lost its vote."""
+    return rejected(
+        "change-under-way",
+        f"{member.name} is being removed or made an observer: one change of members at a time",
+        subject=member.name,
+        remedy="try again when it is done; see `raftcluster members`",
+    )
+
+
+def _removed(tables: WritableClusterTables, time: int, node_id: str) -> Value:
+    """Remove a member and return None, or return the number of the generation that it has to endorse first."""
+    member = _removable(tables, node_id)
+    if member is None:
+        return None
+    number = _endorsed_before(tables, time, member)
+    if number is not None:
+        return number
+    remove_member(tables, member)
+    pending = tables.pending()
+    if pending is not None:
+        # The pending generation may have been waiting only for this member, in which case it can now advance.
+        advance(tables, time, without(pending, node_id))
+    return None
+
+
+def _removable(tables: WritableClusterTables, node_id: str) -> Member | None:
+    """Return the member with this id, or None if it was already removed. Raises `Rejected` for the only voter."""
+    row = tables.members().get(node_id)
+    if row is not None and row.role == "removed":
+        return None
+    member = tables.check_member(node_id)
+    voters = [other.node_id for other in tables.live_members() if other.role == "voter"]
+    if voters == [node_id]:
+        raise rejected(
+            "last-voter", f"{member.name} is the only voter", subject=member.name, remedy="destroy the cluster instead"
+        )
+    return member
+
+
+def _endorsed_before(tables: WritableClusterTables, time: int, member: Member) -> int | None:
+    """Return the number of the generation that `member` must endorse before it is removed.
+
+    Returns None if the other members suffice to endorse. Otherwise the member is recorded as leaving with the
+    generation that is collecting requests, or with a new one. That generation does not wait for members that are down,
+    because a removal is never canceled and no other removal can start in the meantime.
+
+    Raises `Rejected` if the removal must wait for the pending generation, or if the member is needed but asleep.
+    """
+    node_id = member.node_id
+    others_awake = {other.node_id for other in tables.live_members() if not other.asleep_since} - {node_id}
+    pending = tables.pending()
+
+    def is_needed(voters: Mapping[str, bytes], excluded: Sequence[str] = ()) -> bool:
+        """Return True if `voters` lack a majority without the member, assuming that the `excluded` do not sign."""
+        return node_id in voters and not is_endorsed(voters, others_awake - set(excluded))
+
+    # The pending manifest can no longer be changed, and its successor would need this member's endorsement.
+    if pending is not None and pending.phase == "trust" and is_needed(Manifest.unpack(pending.manifest).voters):
+        raise busy(pending)
+    if not is_needed(tables.chain_voters()):
+        # The other members suffice, unless the pending generation has excluded too many of them.
+        if pending is not None and is_needed(tables.chain_voters(), pending.excluded):
+            raise busy(pending)
+        return None
+    if member.asleep_since:
+        # If it were removed now, it would leave a chain that no majority can extend.
+        raise endorsement_needed([member])
+
+    if pending is None:
+        pending = start_generation(tables, time, f"remove {node_id}", patient=False)
+    elif pending.phase != "collect":
+        raise busy(pending)
+    if node_id not in pending.leaving:
+        pending = with_leaving(pending, node_id)
+    tables.put_generation(pending)
+    return pending.number
+
+
+COMMANDS: Commands = {"leaving": (_leaving, (str,)), "removed": (_removed, (str,))}
+
+
+# ---- the leader's part
+
+
+def decide(view: ClusterView, local: NodeState) -> list[Action]:
+    """Return the leader's next actions for a removal. Called only while no change of voters is uncommitted."""
+    node_id = view.removing
+    # A member that has to endorse the pending generation first is removed by that generation.
+    is_endorsing = view.pending is not None and node_id in view.pending.leaving
+    actions: list[Action] = []
+    if node_id in local.voters:
+        actions.append(RemoveVoter(node_id))
+    elif node_id and not is_endorsing:
+        actions.append(Propose(["removed", node_id]))
+    # A Raft voter that is no longer a member also loses its vote.
+    for voter in sorted(set(local.voters) - set(view.live())):
+        actions.append(RemoveVoter(voter))
+    return actions

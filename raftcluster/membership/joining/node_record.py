@@ -1,0 +1,38 @@
+"""The fields of node.json that every member has, regardless of how it became a member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftcluster.membership.state.records import ClusterFacts
+from raftcluster.transport.ports import Address
+
+REJOINED: Final = "rejoined"
+"""Field of node.json that is present only on a member created by `rejoin`. Such a member starts from a snapshot."""
+TWO_HOSTS: Final = "two_hosts"
+"""Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
+
+
+def own_fields(
+    name: str, listen: Address, product: str, firewall: Mapping[str, Any] | None, *, mail: bool = True
+) -> dict[str, Any]:
+    """Return the fields of node.json that the node knows without asking the cluster."""
+    own = {"name": name, "listen": list(listen), "product": product, **mail_field(mail)}
+    return {**own, "firewall": firewall is not None, "before": dict(firewall or {})}
+
+
+def mail_field(mail: bool) -> dict[str, bool]:
+    """Return the field that marks a cluster without mail in node.json and in the hello, or `{}` if it has mail."""
+    return {} if mail else {"mail": False}
+
+
+def has_mail(fields: Mapping[str, Any]) -> bool:
+    """Return False if `fields`, from node.json or a hello, describe a cluster that was created without mail."""
+    return fields.get("mail") is not False
+
+
+def cluster_fields(facts: ClusterFacts, node_id: str, advertise: Address) -> dict[str, Any]:
+    """Return the fields of node.json that are also in the cluster's tables."""
+    cluster = {"cluster_id": facts.cluster_id, "cluster": facts.name, "founder": facts.founder}
+    return {**cluster, "realm": facts.realm, "lab": facts.lab, "node_id": node_id, "advertise": list(advertise)}

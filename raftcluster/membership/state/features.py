@@ -1,0 +1,151 @@
+"""Feature gates for changes to what is replicated.
+
+During a rolling upgrade, the members run two different versions but apply the same log. A command that the older
+version rejects or applies differently would make their tables diverge. A new command therefore belongs to a *feature*,
+and is proposed only once every member supports that feature:
+
+1. The new version declares that it supports the feature, either in a state machine's `FeatureTable` or, for an
+   application, in the `features` argument of `Node.open`.
+2. Each member reports the features that its application supports, using the `report` command.
+3. The log entry in which the last member reports a feature enables it. From then on its commands may be proposed.
+4. An enabled feature stays enabled. An application that does not support it can neither join nor start, and stops if it
+   is running.
+
+The library's own features, whose names start with `raftcluster.`, are reported only after `Members.enable_feature`
+requests them, so that a cluster that does not use them can still be downgraded. Library code therefore calls
+`enable_feature` before it proposes. Features that their table lists as `by_default` need no request.
+
+    facts    "features" -> {node id: [names]}    "enabled" -> [names], both sorted
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from raftcluster import migration
+from raftcluster.codec import Value, pack
+from raftcluster.errors import DataVersion, Rejected
+from raftcluster.membership.state.tables import FACTS, ClusterView, WritableClusterTables
+
+ON_REQUEST: Final = "raftcluster."
+"""Features with this prefix are reported only on request."""
+ASSUMED: Final = "assumed_features"
+"""Key in node.json that lists the application's own features from a backup that was restored without `features`.
+
+Applications written for the earliest build of 0.1 declare no features for a restored cluster. They are assumed to
+support the listed ones, with an alarm, until an application declares its features.
+"""
+MAX_FEATURES: Final = 64
+"""Maximum number of features that one application may support."""
+_NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """A feature that is enabled, or that a member has reported."""
+
+    name: str
+    enabled: bool
+    missing: Sequence[str]
+    """Names of the members that have not reported the feature."""
+
+
+def checked(names: Collection[Value]) -> list[str]:
+    """Validate feature names, and return them sorted and deduplicated.
+
+    Raises `Rejected` if a name is invalid, or if there are more than `MAX_FEATURES`.
+    """
+    if isinstance(names, str) or not all(isinstance(name, str) and _NAME.fullmatch(name) for name in names):
+        raise Rejected(
+            "a feature's name has lower case letters, digits, dots, dashes and underscores, 63 at most",
+            subject="features",
+        )
+    if len(names) > MAX_FEATURES:
+        raise Rejected(f"a program has at most {MAX_FEATURES} features", subject="features")
+    return sorted(set(names))
+
+
+def report(tables: WritableClusterTables, node_id: str, names: Collection[Value]) -> list[str]:
+    """Store the features that a member supports, and return those that become enabled as a result."""
+    return store_reports(tables, {**tables.reported(), node_id: checked(names)})
+
+
+def store_reports(tables: WritableClusterTables, reports: Mapping[str, Sequence[str]]) -> list[str]:
+    """Store the reports of the live members, enable what all of them support, and return the newly enabled features."""
+    live_ids = sorted(member.node_id for member in tables.live_members())
+    kept = {node_id: list(reports[node_id]) for node_id in live_ids if node_id in reports}
+    tables.put(FACTS, b"features", pack(kept))
+    # A member that has not reported yet supports nothing.
+    supported = [set(kept.get(node_id, ())) for node_id in live_ids]
+    common = set.intersection(*supported) if supported else set()
+    enabled = tables.enabled()
+    added = sorted(common - set(enabled))
+    if added:
+        tables.put(FACTS, b"enabled", pack(sorted([*enabled, *added])))
+    return added
+
+
+def reportable(view: ClusterView, supported: Collection[str], by_default: Collection[str] = ()) -> list[str]:
+    """Return the features that a member should report now, given the features that its application supports.
+
+    That is all of `supported`, except library features that are neither requested nor enabled `by_default`.
+    """
+
+    def is_migrating(names: Collection[str]) -> bool:
+        return any(migration.is_migration(name) and name not in view.enabled for name in names)
+
+    # A member requests the pins feature only for a migration of its own. That keeps a downgrade to release 0.4 possible
+    # until the migration takes effect.
+    pins = {migration.PINS_FEATURE}
+    requested = set(by_default)
+    if not is_migrating(supported):
+        requested -= pins
+    # A feature that one member has reported counts as requested for all members.
+    for names in view.reported.values():
+        if is_migrating(names):
+            requested |= set(names) - pins
+        else:
+            requested |= set(names)
+    requested.update(view.enabled)
+    requested.update(filter(migration.is_migration, supported))  # The application has asked for these.
+    return [name for name in supported if name in requested or not name.startswith(ON_REQUEST)]
+
+
+def listed(view: ClusterView) -> list[Feature]:
+    """Return all features that are enabled or reported, sorted by name."""
+    members = sorted(view.live().values(), key=lambda member: member.name)
+    names = set(view.enabled)
+    for reported in view.reported.values():
+        names.update(reported)
+    features = []
+    for name in sorted(names):
+        is_enabled = name in view.enabled
+        if is_enabled and migration.is_migration(name):
+            # Later versions of the application contain a migration's result instead of the migration itself, so no
+            # member counts as lacking a finished migration.
+            missing = []
+        else:
+            missing = [member.name for member in members if name not in view.reported.get(member.node_id, ())]
+        features.append(Feature(name, is_enabled, missing))
+    return features
+
+
+def lacking(enabled: Collection[str], supported: Collection[str]) -> str:
+    """Return the reason to refuse an application that supports only the `supported` features, or "" if none."""
+    # Later application versions have a migration's result instead of the migration. Their state machines are checked by
+    # schema.
+    needed = {migration.FEATURE if migration.is_migration(name) else name for name in enabled}
+    missing = sorted(needed - set(supported))
+    if not missing:
+        return ""
+    return f"features: the cluster has enabled {', '.join(missing)}, which this node's program does not know"
+
+
+def check_understood(enabled: Collection[str], supported: Collection[str], subject: str) -> None:
+    """Raise `DataVersion` if the cluster has enabled a feature that this application does not support."""
+    text = lacking(enabled, supported)
+    if text:
+        raise DataVersion(text, subject=subject, remedy="install the version that the other nodes run")

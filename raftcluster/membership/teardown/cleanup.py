@@ -1,0 +1,147 @@
+"""Teardown of a node whose cluster was destroyed. Nothing is removed until the proof of destruction is durable.
+
+    1 record   durably write the tombstone to the archive (outside the data directory), the `cluster-destroyed`
+               event to the node's log and the system log, and the node's log to the archive
+    2 mark     write a marker to the data directory with everything that the remaining steps need
+    3 stop     the node
+    4 remove   firewall rules, keys and certificates, genesis, tables, log, everything else, and the marker last
+    5 restore  remove the directory and its parents, unless they existed before the node
+
+If `push` installed the software for this node, the marker is kept and step 5 is skipped. The systemd unit or
+`supervise`, which run as root, then remove the software, user, unit, directory and marker using a script left by
+`push`.
+
+Steps 1 and 2 are in `destruction_recorder`. After a crash, the next start or `finish` resumes the teardown: each step
+checks what it still has to do.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from raftcluster.errors import StorageRefusal
+from raftcluster.internal import failpoints
+from raftcluster.internal.system.file_status import exists, is_dir, is_symlink
+from raftcluster.internal.system.volumes import own_names
+from raftcluster.storage.directory import (
+    DESTROYED,
+    DataDirectory,
+    check_before,
+    check_node,
+    damaged,
+    read_object,
+    refusals,
+    sync_directory,
+)
+
+MARKER: Final = "DESTROYED"
+_REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
+"""Removed first, and in this order, so that the credentials go before anything else."""
+
+
+@dataclass(frozen=True, slots=True)
+class TeardownMarker:
+    """The content of the marker: everything needed to finish the teardown without the rest of the directory."""
+
+    event_id: str
+    node: Mapping[str, Any]
+    """The content of node.json."""
+    before: Mapping[str, Any]
+    """The result of `DataDirectory.read_before`."""
+    software: str = ""
+    """Installation prefix of software to remove as well, or "" if there is none."""
+
+
+def mark(directory: DataDirectory, event_id: str, software: str = "") -> None:
+    """Write the teardown marker to the data directory."""
+    before = directory.read_before()
+    marked = {"event_id": event_id, "node": directory.read_node(), "before": before, "software": software}
+    directory.write(MARKER, json.dumps(marked, indent=2, sort_keys=True).encode())
+
+
+def is_marked(path: str | os.PathLike[str]) -> bool:
+    """Return True if the directory belongs to a destroyed cluster, so that no node may start from it."""
+    with refusals(Path(path)):
+        return exists(Path(path) / MARKER)
+
+
+def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
+    """Read the teardown marker. Raises `StorageFailed` if it is damaged, and `StorageRefusal` if there is none."""
+    file = Path(path) / MARKER
+    content = read_object(file)
+    if content is None:
+        raise StorageRefusal(
+            f"{path} is not marked", subject=str(path), remedy="name the directory of a destroyed node"
+        )
+    content = {"software": "", **content}
+    kinds = {"event_id": str, "node": dict, "before": dict, "software": str}
+    if set(content) != set(kinds) or not all(isinstance(content[name], kind) for name, kind in kinds.items()):
+        raise damaged(file, "it does not say what to do")
+    check_node(content["node"], file)
+    check_before(content["before"], file)
+    return TeardownMarker(**content)
+
+
+def is_wiped(path: str | os.PathLike[str]) -> bool:
+    """Return True if nothing but the marker and the archive is left."""
+    return own_names(Path(path)) <= {MARKER, DESTROYED}
+
+
+def wipe(
+    path: str | os.PathLike[str],
+    on_removed: Callable[[str], None] = lambda step: None,
+    on_finished: Callable[[], None] = lambda: None,
+    *,
+    stay_marked: bool = False,
+) -> None:
+    """Perform teardown steps 4 and 5, except for the firewall rules, in a marked directory that no process is using.
+
+    `on_finished` is called once the node's data is gone, before the marker is removed. The marker is removed last, so
+    that a crash leaves the directory marked. With `stay_marked`, the marker and the directory are kept, and
+    `on_finished` is not called. Idempotent. Raises `OSError`.
+    """
+    root = Path(path)
+    if not is_marked(root):
+        return
+    before = read_marker(root).before
+    other_names = own_names(root).difference(_REMOVED_FIRST, (MARKER, DESTROYED))
+    for name in (*_REMOVED_FIRST, *sorted(other_names)):
+        failpoints.reach("destroy.wipe")
+        target = root / name
+        if not is_symlink(target) and is_dir(target):
+            shutil.rmtree(target)
+        elif is_symlink(target) or exists(target):
+            target.unlink()
+        else:
+            continue
+        sync_directory(root)
+        on_removed(f"{target} removed")
+    if stay_marked:
+        return
+    on_finished()
+    if read_marker(root).software:
+        return  # The marker stays for the script that removes the software as root.
+    failpoints.reach("destroy.wipe.marker")
+    (root / MARKER).unlink()
+    sync_directory(root)
+    failpoints.reach("destroy.wipe.directory")
+    _restore(root, before)
+    failpoints.reach("destroy.wipe.after")
+
+
+def _restore(root: Path, before: Mapping[str, Any]) -> None:
+    """Remove the directory and any parents created for it, unless it existed before the node."""
+    if before.get("existed"):
+        return
+    for folder in [root, *map(Path, before.get("made", []))]:
+        try:
+            folder.rmdir()
+        except OSError:  # It is in use, holds the archive, or belongs to another user.
+            return
+        sync_directory(folder.parent)

@@ -1,0 +1,122 @@
+"""Records on one node that its cluster has been destroyed: steps 1 and 2 of the teardown described in `cleanup`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from raftcluster.codec import Value
+from raftcluster.events.catalogue import utc_time
+from raftcluster.events.recorder import Recorder
+from raftcluster.internal import failpoints
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, Tombstone, signature
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.membership.trust.manifest_chain import signers
+from raftcluster.membership.trust.manifests import ManifestLink, is_endorsed
+from raftcluster.storage.directory import (
+    DataDirectory,
+    archive,
+)
+
+
+class DestructionRecorder:
+    """Signs and archives the tombstone, and marks the data directory.
+
+    In a running node, it is used on the reconciler's thread.
+    """
+
+    def __init__(
+        self,
+        directory: DataDirectory,
+        keystore: Keystore,
+        node_id: str,
+        recorder: Recorder,
+        sync: Callable[[], object] = lambda: None,
+        software: str = "",
+    ) -> None:
+        """Set up the recorder. `sync` flushes the system log.
+
+        `software` is the prefix under which `push` installed software for this node, or "" if there is none. That
+        software is removed as well.
+        """
+        self._directory = directory
+        self._keystore = keystore
+        self._node_id = node_id
+        self._recorder = recorder
+        self._sync = sync
+        self._software = software
+        self._recorded = False
+
+    def local(self, view: ClusterView) -> dict[str, Any]:
+        """Return the fields of `actions.NodeState` that concern the destruction."""
+        if view.destruction is None or view.head is None or view.facts is None:
+            return {}
+        manifest = view.head.content()
+        event_id = view.destruction.event_id
+        # The state machine stores the signatures unverified, so only the valid ones are counted here.
+        signed = signers(manifest, DestructionStatement.of_view(view).pack(), view.destruction.signatures)
+        own_archive = Archive(archive(self._directory.path))
+        self._recorded = self._recorded or own_archive.holds(view.facts.cluster_id, event_id)
+        return {
+            "signed": self._node_id in signed,
+            "endorsed": is_endorsed(manifest.voters, signed),
+            "recorded": self._recorded,
+        }
+
+    def signing(self, view: ClusterView) -> Value:
+        """Return the command that carries this node's signature of the tombstone."""
+        assert view.head is not None
+        key = self._keystore.identity(view.head.content().generation).key
+        return ["signed", self._node_id, *signature(key, DestructionStatement.of_view(view).pack())]
+
+    def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
+        """Perform teardown step 1 with a tombstone built from the cluster's tables. Raises `OSError`."""
+        assert view.destruction is not None
+        self._record(Tombstone(DestructionStatement.of_view(view).pack(), view.destruction.signatures, links))
+
+    def verify(self, data: bytes) -> DestructionStatement:
+        """Verify that a received tombstone proves the destruction of this node's cluster, and return its statement.
+
+        May be called from any thread. Raises `Rejected` or `FrameError`.
+        """
+        known = self._keystore.chain()
+        if not known:
+            raise rejected("chain-unknown", "this node knows no manifest to begin with", subject="tombstone")
+        return Tombstone.unpack(data).verify(known[-1], self._keystore.cluster_id)
+
+    def accept(self, data: bytes, source: str) -> DestructionStatement:
+        """Perform teardown step 1 with a received tombstone. Raises the same errors as `verify`, and `OSError`."""
+        statement = self.verify(data)
+        if not Archive(archive(self._directory.path)).holds(statement.cluster_id, statement.event_id):
+            self._recorder.write("tombstone-accepted", event_id=statement.event_id, source=source)
+            self._record(Tombstone.unpack(data))
+        return statement
+
+    def mark(self, event_id: str, keep_software: bool, unheard: Sequence[str] = ()) -> None:
+        """Mark the data directory (teardown step 2). `unheard` names the members that have not reported step 1."""
+        if unheard:
+            self._recorder.note("members-not-heard", event_id=event_id, members=[*unheard])
+        failpoints.reach("destroy.mark.before")
+        cleanup.mark(self._directory, event_id, "" if keep_software else self._software)
+        failpoints.reach("destroy.mark.after")
+
+    def _record(self, tombstone: Tombstone) -> None:
+        statement = tombstone.content()
+        own_archive = Archive(archive(self._directory.path))
+        names = {node_id: str(about[0]) for node_id, about in statement.members.items()}
+        signed = signers(tombstone.links[-1].content(), tombstone.statement, tombstone.signatures)
+        own_archive.keep(statement.cluster_id, tombstone.pack())
+        failpoints.reach("destroy.record.before")
+        self._recorder.write(
+            "cluster-destroyed",
+            event_id=statement.event_id,
+            reason=statement.reason,
+            decided=utc_time(statement.decided),
+            signed_by=[names.get(node_id, node_id) for node_id in signed],
+        )
+        self._sync()
+        own_archive.copy_events(statement.cluster_id, self._directory.path)
+        failpoints.reach("destroy.record.after")

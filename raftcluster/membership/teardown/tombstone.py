@@ -1,0 +1,278 @@
+"""Tombstones: proof that a cluster was destroyed, signed by a majority of the voters with their node keys.
+
+A tombstone is public and can be verified offline. It carries the manifest chain, which a node that was down follows
+from the last manifest that it knows, however many generations it missed. Each host keeps the tombstone outside the data
+directory:
+
+    <archive>/<cluster id>.tombstone     a `Tombstone`
+    <archive>/<cluster id>.events.log    the node's events up to the last step of its teardown
+
+Both files are durable before anything is removed. `storage.directory.archive` returns the archive's location.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Self
+
+from raftcluster.codec import Value, pack, unpack
+from raftcluster.errors import FrameError
+from raftcluster.events.log import files, read
+from raftcluster.internal.system.file_status import exists, is_dir
+from raftcluster.membership.state.records import TableRow, rejected
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust import manifest_chain
+from raftcluster.membership.trust.manifest_chain import signers
+from raftcluster.membership.trust.manifests import ManifestLink, majority
+from raftcluster.storage.directory import EVENTS, archive, neighbours, read_file, replace_file, sync_directory
+from raftcluster.transport.certificates import public_key, sign
+
+log = logging.getLogger("raftcluster.cluster")
+
+CONTEXT: Final = "raftcluster-tombstone-v1"
+TOMBSTONE: Final = "tombstone"
+DESTROYED: Final = "cluster-destroyed"
+"""Name of the event that records the destruction."""
+_CLUSTER_ID: Final = re.compile(r"[0-9a-f-]{36}")
+
+
+@dataclass(frozen=True, slots=True)
+class DestructionStatement(TableRow):
+    """The signed part of a tombstone."""
+
+    NOUN = "statement"
+
+    context: str
+    """Always `CONTEXT`."""
+    cluster_id: str
+    cluster: str
+    event_id: str
+    """Id of the destruction event, which is the same in every node's event log."""
+    reason: str
+    decided: int
+    """Cluster time at which the destruction was decided, in milliseconds."""
+    head: bytes
+    """Digest of the chain's newest link, whose voters sign the statement."""
+    members: Mapping[str, Sequence[Value]]
+    """[name, host, port] by node id."""
+    keep_software: bool
+    """True if the software installed by `push` stays on the hosts."""
+
+    @classmethod
+    def of_view(cls, view: ClusterView) -> Self:
+        """Build the statement for a cluster that is being destroyed.
+
+        It is the same on all nodes, because the rows that it is built from no longer change.
+        """
+        assert view.facts is not None and view.destruction is not None and view.head is not None
+        decided = view.destruction
+        members = {member.node_id: [member.name, member.host, member.port] for member in view.live().values()}
+        return cls(
+            CONTEXT,
+            view.facts.cluster_id,
+            view.facts.name,
+            decided.event_id,
+            decided.reason,
+            decided.at,
+            view.head.digest,
+            {node_id: members[node_id] for node_id in sorted(members)},
+            decided.keep_software,
+        )
+
+    @classmethod
+    def read(cls, data: bytes) -> Self:
+        """Parse a statement. Raises `FrameError`."""
+        statement = cls.unpack(data)
+        kinds = (str, str, str, str, str, int, bytes, dict, bool)
+        if statement.context != CONTEXT or not all(map(isinstance, statement.values(), kinds)):
+            raise FrameError("not a tombstone's statement", subject="tombstone")
+        for node_id, about in statement.members.items():
+            types = list(map(type, about)) if isinstance(about, list) else []
+            if type(node_id) is not str or types != [str, str, int]:
+                raise FrameError("not a tombstone's member", subject="tombstone")
+        return statement
+
+
+@dataclass(frozen=True, slots=True)
+class Tombstone:
+    """A statement, its signatures, and the chain that names the voters who have to sign."""
+
+    statement: bytes
+    signatures: Mapping[str, Sequence[bytes]]
+    """[public key (DER), signature of the statement] by node id."""
+    links: Sequence[ManifestLink]
+
+    def pack(self) -> bytes:
+        """Serialize the tombstone for storage and transmission."""
+        return pack([CONTEXT, self.statement, dict(self.signatures), [link.values() for link in self.links]])
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Self:
+        """Parse a tombstone. Raises `FrameError`."""
+        remedy = "hand over a file *.tombstone as another host keeps it beside its data directory (DIR-destroyed)"
+        try:
+            parts = unpack(data)
+        except FrameError as error:
+            raise FrameError(
+                f"not a tombstone, or a damaged one: {error}", subject="tombstone", remedy=remedy
+            ) from error
+        if not isinstance(parts, list) or len(parts) != 4 or parts[0] != CONTEXT:
+            raise FrameError("not a tombstone", subject="tombstone", remedy=remedy)
+        _, statement, signatures, links = parts
+        if not isinstance(statement, bytes) or not isinstance(signatures, dict) or not isinstance(links, list):
+            raise FrameError("not a tombstone", subject="tombstone")
+        for node_id, given in signatures.items():
+            types = [type(part) for part in given] if isinstance(given, list) else []
+            if not isinstance(node_id, str) or types != [bytes, bytes]:
+                raise FrameError("not a tombstone's signature", subject="tombstone")
+        return cls(statement, signatures, [ManifestLink.check(values) for values in links])
+
+    def content(self) -> DestructionStatement:
+        """Return the parsed statement. Raises `FrameError`."""
+        return DestructionStatement.read(self.statement)
+
+    def verify(self, known: ManifestLink, cluster_id: str) -> DestructionStatement:
+        """Verify that the tombstone proves the destruction of the cluster `cluster_id`, and return its statement.
+
+        The chain is followed from the trusted link `known`. Raises `Rejected` with the code `tombstone-other` (it is
+        for another cluster), `tombstone-unsigned` (signed by less than a majority), or a code from `manifest_chain` if
+        the chain does not follow from `known`.
+        """
+        statement = self.content()
+        if statement.cluster_id != cluster_id:
+            raise rejected(
+                "tombstone-other",
+                f"the tombstone is of cluster {statement.cluster_id} ({statement.cluster}), "
+                f"this node is of {cluster_id}",
+                subject=statement.cluster_id,
+            )
+        links = manifest_chain.after(self.links, known)
+        manifest = manifest_chain.verify(links, cluster_id=cluster_id)
+        if links[-1].digest != statement.head:
+            raise rejected(
+                "tombstone-unsigned", "the tombstone's chain ends elsewhere than it says", subject="tombstone"
+            )
+        count = len(signers(manifest, self.statement, self.signatures))
+        needed = majority(len(manifest.voters))
+        if count < needed:
+            raise rejected(
+                "tombstone-unsigned",
+                f"the tombstone is signed by {count} of {len(manifest.voters)} voters, {needed} are needed",
+                subject="tombstone",
+                remedy="ask another former member",
+            )
+        return statement
+
+
+def signature(key: bytes, statement: bytes) -> list[bytes]:
+    """Sign the statement with a node's private key (PEM), and return [public key, signature]."""
+    return [public_key(key), sign(key, statement)]
+
+
+# ---- the archive
+
+
+class Archive:
+    """The tombstones and event logs of destroyed clusters, stored in `folder`.
+
+    Any thread may read the archive, but only one may write to it. Writing raises `OSError`. An unreadable or damaged
+    file is logged and treated as missing.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+
+    def events(self, cluster_id: str) -> Path:
+        """Return the path of a cluster's event log in the archive."""
+        return self.folder / f"{cluster_id}.{EVENTS}"
+
+    def tombstone(self, cluster_id: str) -> Path:
+        """Return the path of a cluster's tombstone."""
+        return self.folder / f"{cluster_id}.{TOMBSTONE}"
+
+    def keep(self, cluster_id: str, tombstone: bytes) -> None:
+        """Store a tombstone. Idempotent."""
+        self._write(self.tombstone(cluster_id), tombstone)
+
+    def copy_events(self, cluster_id: str, directory: Path) -> None:
+        """Copy the event log of a data directory, which may have grown since the last copy."""
+        log_files = files(directory / EVENTS)
+        copy = self.events(cluster_id)
+        if directory / EVENTS not in log_files:
+            return
+        recorded = b"".join(map(read_file, log_files))
+        # Keep a copy that starts with these events: an interrupted teardown may have appended more to the copy only.
+        if not exists(copy) or not copy.read_bytes().startswith(recorded):
+            self._write(copy, recorded)
+
+    def holds(self, cluster_id: str, event_id: str) -> bool:
+        """Return True if both the tombstone and the event of this destruction are stored."""
+        if self.find(cluster_id) is None:
+            return False
+        records = read(self.events(cluster_id))
+        return any(record["event"] == DESTROYED and record["fields"]["event_id"] == event_id for record in records)
+
+    def find(self, cluster_id: str) -> bytes | None:
+        """Return the tombstone of a cluster, if there is one. It is not verified."""
+        # The id comes from unauthenticated hosts, and becomes a file name.
+        if not _CLUSTER_ID.fullmatch(cluster_id):
+            return None
+        stored = _read(self.tombstone(cluster_id))
+        if stored is None:
+            return None
+        data, statement = stored
+        return data if statement.cluster_id == cluster_id else None
+
+    def statements(self, younger_than_s: float) -> Iterator[DestructionStatement]:
+        """Yield the statements of all tombstones stored within the last `younger_than_s` seconds."""
+        oldest = time.time() - younger_than_s
+        try:
+            tombstones = [file for file in sorted(self.folder.iterdir()) if file.suffix == f".{TOMBSTONE}"]
+            young = [file for file in tombstones if file.stat().st_mtime >= oldest]
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            log.warning("nothing in the archive %s is used: %s", self.folder, error)
+            return
+        for file in young:
+            stored = _read(file)
+            if stored is not None:
+                _, statement = stored
+                yield statement
+
+    def _write(self, target: Path, data: bytes) -> None:
+        if not is_dir(self.folder):
+            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            sync_directory(self.folder.parent)
+        replace_file(target, data)
+
+
+def archives(directory: Path) -> list[Archive]:
+    """Return the archives of a data directory and of its sibling directories that belong to the same user."""
+    return [Archive(folder) for folder in (archive(directory), *neighbours(directory))]
+
+
+def find_tombstone(directory: Path, cluster_id: str) -> bytes | None:
+    """Return the tombstone of a cluster from one of the `archives`, if there is one. It is not verified."""
+    for candidate in archives(directory):
+        tombstone = candidate.find(cluster_id)
+        if tombstone is not None:
+            return tombstone
+    return None
+
+
+def _read(file: Path) -> tuple[bytes, DestructionStatement] | None:
+    """Return the bytes of a tombstone and its statement, or None if the file is missing or cannot be used."""
+    try:
+        data = file.read_bytes()
+        return data, Tombstone.unpack(data).content()
+    except FileNotFoundError:
+        return None
+    except (OSError, FrameError) as error:
+        log.warning("%s is not used: %s", file, error)
+        return None

@@ -1,0 +1,148 @@
+"""Offline verification of a chain of manifests, from a link that is known to be good to the newest one.
+
+Errors are `Rejected` with a stable code:
+
+    chain-unknown     the chain does not contain the known root or link
+    chain-broken      a link does not follow from the previous one
+    chain-unendorsed  a link is endorsed by less than a majority of the previous voters
+    chain-forked      there are two different links with one number; names the nodes that have endorsed both
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from raftcluster.errors import FrameError, Rejected
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.trust.manifests import Manifest, ManifestLink, endorsed, majority
+from raftcluster.transport.certificates import (
+    certificate_hash,
+    key_fingerprint,
+    root_subject,
+    verify_key,
+    verify_manifest,
+)
+
+REMEDY = "ask for a new token and join again"
+
+
+def first_of(links: Sequence[ManifestLink], root_hash: bytes) -> list[ManifestLink]:
+    """Return the chain starting at the link whose root has `root_hash`, the hash given in a token.
+
+    That root must have signed the link's manifest.
+    """
+    for position, link in enumerate(links):
+        if link.root and certificate_hash(link.root) == root_hash:
+            check_root(link)
+            return list(links[position:])
+    raise rejected("chain-unknown", "the chain of manifests has no such root", subject="chain", remedy=REMEDY)
+
+
+def after(links: Sequence[ManifestLink], known: ManifestLink) -> list[ManifestLink]:
+    """Return the chain starting at the link `known`. Raises `chain-forked` if a different link has that number."""
+    ours = known.content()
+    for position, link in enumerate(links):
+        theirs = link.content()
+        if theirs.sequence == ours.sequence:
+            if link.digest == known.digest:
+                return list(links[position:])
+            raise _forked(known, link)
+    raise rejected(
+        "chain-unknown",
+        f"the chain of manifests does not hold number {ours.sequence}, the last one that is known here",
+        subject="chain",
+        remedy=REMEDY,
+    )
+
+
+def verify(links: Sequence[ManifestLink], *, cluster_id: str = "") -> Manifest:
+    """Verify a chain whose first link is known to be good, and return its newest manifest.
+
+    The dates of the roots are not checked.
+    """
+    if not links:
+        raise rejected("chain-unknown", "an empty chain of manifests", subject="chain", remedy=REMEDY)
+    previous_link = links[0]
+    previous = previous_link.content()
+    if cluster_id and previous.cluster_id != cluster_id:
+        raise _broken(previous, f"is of cluster {previous.cluster_id}, not of {cluster_id}")
+    for link in links[1:]:
+        manifest = link.content()
+        _check_succession(previous_link, previous, link, manifest)
+        previous_link = link
+        previous = manifest
+    return previous
+
+
+def signers(manifest: Manifest, statement: bytes, signatures: Mapping[str, Sequence[bytes]]) -> list[str]:
+    """Return the manifest's voters whose signatures of the statement are valid."""
+    node_ids = []
+    for node_id, (public, signature) in sorted(signatures.items()):
+        if manifest.voters.get(node_id) == key_fingerprint(public):
+            try:
+                verify_key(public, statement, signature)
+            except Rejected:
+                continue
+            node_ids.append(node_id)
+    return node_ids
+
+
+def endorsers(link: ManifestLink, known: Manifest) -> list[str]:
+    """Return the voters of the manifest `known` that have validly endorsed `link`."""
+    return signers(known, endorsed(link.digest), link.endorsements)
+
+
+def _check_succession(previous_link: ManifestLink, previous: Manifest, link: ManifestLink, manifest: Manifest) -> None:
+    """Raise `Rejected` unless `link` follows the previous link and is endorsed by a majority of that link's voters."""
+    if manifest.cluster_id != previous.cluster_id:
+        raise _broken(manifest, f"is of cluster {manifest.cluster_id}")
+    if manifest.previous != previous_link.digest or manifest.sequence <= previous.sequence:
+        raise _broken(manifest, f"does not follow number {previous.sequence}")
+    # A link with a root starts a later generation. One without is an amendment within the same generation.
+    if link.root:
+        if manifest.generation <= previous.generation:
+            raise _broken(manifest, f"has a root of generation {manifest.generation} after {previous.generation}")
+        check_root(link)
+    elif manifest.generation != previous.generation:
+        raise _broken(manifest, "amends another generation")
+    endorser_ids = endorsers(link, previous)
+    needed = majority(len(previous.voters))
+    if len(endorser_ids) < needed:
+        raise rejected(
+            "chain-unendorsed",
+            f"generation {manifest.generation} is endorsed by {len(endorser_ids)} of {len(previous.voters)} voters "
+            f"before it, {needed} are needed",
+            subject="chain",
+            remedy=REMEDY,
+        )
+
+
+def check_root(link: ManifestLink) -> None:
+    """Raise `chain-broken` unless the link's root belongs to the link's generation and signed its manifest."""
+    manifest = link.content()
+    try:
+        subject = root_subject(link.root)
+        verify_manifest(link.root, link.manifest, link.signature)
+    except FrameError:
+        raise
+    except Rejected as error:
+        raise _broken(manifest, f"is not signed by its root: {error.message}") from error
+    if subject != (manifest.cluster_id, manifest.generation):
+        raise _broken(manifest, f"has a root of cluster {subject[0]}, generation {subject[1]}")
+
+
+def _forked(one: ManifestLink, other: ManifestLink) -> Rejected:
+    both = sorted(set(one.endorsements) & set(other.endorsements))
+    number = one.content().sequence
+    return rejected(
+        "chain-forked",
+        f"there are two manifests number {number}; both are endorsed by: {', '.join(both) or 'no node'}",
+        subject="chain",
+        remedy="one of the two clusters is not yours: trust neither before you know which",
+    )
+
+
+def _broken(manifest: Manifest, why: str) -> Rejected:
+    return rejected(
+        "chain-broken", f"manifest number {manifest.sequence} {why}", subject="chain", remedy="ask another member"
+    )
