@@ -1,6 +1,7 @@
-"""In-memory statistics on a node's recent checks: counters for metrics, rates and waiting senders for the status page.
+"""In-memory statistics about a node's recent checks.
 
-Members exchange ages instead of timestamps, so that their wall clocks need not agree.
+The counters feed the metrics, and the status page shows the rates and the waiting senders. Members exchange ages
+instead of timestamps, so that their wall clocks need not agree.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
 NO_VERDICT: Final = "none"
 """The action label for requests that received no verdict."""
 _BY_RECORD = ("new", "early", "waited", "known")
-"""Reasons of verdicts that are based on a record, and thus show that the cluster is working."""
+"""Verdict reasons that come from a record, and therefore show that the cluster is working."""
 
 
 class LatestChecks(TypedDict):
@@ -45,7 +46,7 @@ class LatestChecks(TypedDict):
     passes: list[tuple[int, float]]
     """(envelope hash, seconds since it passed) for each passed mail."""
     horizon: float
-    """How many seconds back `passes` is known to be complete."""
+    """The number of seconds into the past for which `passes` is known to be complete."""
 
 
 class Activity:
@@ -197,7 +198,7 @@ def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
 
 
 def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRow]) -> float:
-    """Return how many seconds back `waiting`, the result of `waiting_senders`, is known to be complete."""
+    """Return the number of seconds into the past for which `waiting`, from `waiting_senders`, is complete."""
     lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
     cuts = [max(ages) for ages in lists if len(ages) >= ACTIVITY_DEFERRALS]
     return min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])

@@ -1,4 +1,4 @@
-"""Short timeouts for the table reads that block a check: those of changed settings, lists or allowed clients.
+"""Short timeouts for the table reads that block a check, such as rereading changed settings, lists or allowed clients.
 
 Other checks queue behind such a read on the policy server's thread. The read therefore times out quickly, and if the
 tick thread hangs, only the first read waits for it. Checks then continue with the previously read values.

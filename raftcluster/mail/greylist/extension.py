@@ -42,7 +42,7 @@ GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
 """The command that lets each of two hosts keep greylisting while the other is down."""
 NEW_SENDERS_PASS: Final = f"if one of the two hosts fails, the other lets every new sender pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
-"""Verdicts whose counters are exported from 0, because `rate()` misses the first increment of a new series."""
+"""Verdicts whose counters are exported even while 0, because `rate()` misses a new series' first increment."""
 _ERRORS_OF_WORKERS: Final = (
     errors.Unavailable,
     errors.OutcomeUnknown,

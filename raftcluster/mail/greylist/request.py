@@ -46,7 +46,7 @@ class Findings(NamedTuple):
     is_vouched: bool = False
     """Whether SPF exempts the rechecked mail, so that its triplet passes."""
     is_authentic: bool = False
-    """Whether the rechecked mail passed SPF, so that it can match a correspondent regardless of the client's name."""
+    """Whether the rechecked mail passed SPF, and may therefore match a correspondent despite a suspicious name."""
     is_spf_open: bool = False
     """Whether DNS must be queried if the mail is deferred."""
 
@@ -104,7 +104,7 @@ class CheckRequest:
         self.request_id = findings.request_id or first_id
         """Idempotency key under which the cluster remembers the result."""
         self.name = None if first_id is None else (first_id, findings.is_repetition)
-        """Key under which a node caches the outcome of a local decision. It does not change with the settings."""
+        """Cache key for the outcome of a local decision. Unlike `request_id`, it does not change with the settings."""
         self._pack(self._allow)
 
     def _pack(self, allow: Callable[[bytes], bool] | None) -> None:

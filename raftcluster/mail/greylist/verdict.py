@@ -51,7 +51,10 @@ class Verdict:
 
 
 def undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:
-    """Return the verdict for a mail that neither the cluster nor the node decided. `delay` and `text` are settings."""
+    """Return the degraded verdict for a mail that neither the cluster nor the node's own table decided.
+
+    `delay` and `text` are the values of the settings with those names.
+    """
     if action == PASS:
         return Verdict(action=PASS, reason=reason, degraded=True)
     seconds = math.ceil(delay)

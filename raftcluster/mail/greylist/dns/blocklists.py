@@ -10,7 +10,7 @@ from raftcluster.mail.greylist.dns.facts import ClientAddress
 
 ALWAYS_LISTED: Final = "2.0.0.127"
 NEVER_LISTED: Final = "1.0.0.127"
-"""Test entry that a blocklist must not list, in reversed form. `ALWAYS_LISTED` is the one that it must list."""
+"""Reversed test address that no blocklist may list. Every blocklist must list `ALWAYS_LISTED`."""
 
 _REFUSAL: Final = re.compile(r"127\.255\.255\.[0-9]+|127\.0\.0\.(?:1|255)")
 _KEY: Final = re.compile(r"(?<![\w-])(?=[a-z]*[0-9])[a-z0-9]{20,}(?=\.)|(?<![\w-])[a-z]{26}(?=\.)", re.IGNORECASE)
@@ -30,7 +30,7 @@ def is_listing(addresses: Iterable[str]) -> bool:
 
 
 def refusal(addresses: Iterable[str]) -> str:
-    """Return the address with which a blocklist signals that it refuses the query, or an empty string."""
+    """Return the refusal code, such as `127.255.255.254`, in a blocklist's answer, or an empty string."""
     return next(filter(_REFUSAL.fullmatch, addresses), "")
 
 

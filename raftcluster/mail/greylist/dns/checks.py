@@ -63,7 +63,7 @@ class DnsChecks:
                         instance = hash(mail.instance)
                         is_open = mail.spf_pass or instance in newer or instance in older
                         findings = _SPF_OPEN if is_open else cached[1](mail.client, mail.client_name, spf)
-            # The client has a zone, or a field's type is wrong.
+            # The client's address has an IPv6 zone, or a field has the wrong type.
             except (OSError, ValueError, TypeError, AttributeError):
                 findings = _SPF_OPEN
             found.append(findings)
@@ -78,19 +78,19 @@ class DnsChecks:
                 self._repeated = (set(), newer)
 
     def question_about_sender(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the SPF question that may reveal a forged sender, or None if no lookup is needed or possible."""
+        """Return the SPF query that could expose a forged sender, or None if no lookup is needed or possible."""
         return None if mail.spf_pass else self._question(settings, mail, spf=True, dnsbl=False)
 
     def question_about_client(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the blocklist question about the client, or None if no lookup is needed or possible."""
+        """Return the blocklist query for the client, or None if no lookup is needed or possible."""
         return self._question(settings, mail, spf=False, dnsbl=True) if settings.dnsbl else None
 
     def question_after_deferral(self, settings: Settings, mail: Mail) -> DnsQuestion | None:
-        """Return the SPF and blocklist question that may shorten a deferred mail's wait, or None if there is none."""
+        """Return the SPF and blocklist query that could shorten a deferred mail's wait, or None if there is none."""
         return self._question(settings, mail, spf=True, dnsbl=True)
 
     def facts(self, question: DnsQuestion) -> DnsFacts:
-        """Look up a question and return the facts, waiting at most as long as a check would."""
+        """Run the lookups of `question` and return their results, waiting no longer than a check would."""
         answers: SimpleQueue[DnsFacts] = SimpleQueue()
         self.lookups.ask(question, limits.DNS_WAIT_SECONDS, answers.put)
         return answers.get()
@@ -131,7 +131,7 @@ def _findings_after_pass(
 
 @lru_cache(maxsize=_POOLS_KEPT)
 def _in_pool(pool: str) -> Findings:
-    """Return the findings that all clients of a pool share."""
+    """Return the `Findings` for a client in this SPF pool. Cached, so that the pool's clients share one object."""
     return Findings(pool=pool)
 
 

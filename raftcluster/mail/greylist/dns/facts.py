@@ -45,7 +45,7 @@ class CompiledSpf(NamedTuple):
     starts: list[bytes]
     """The packed addresses at which the ranges begin, in order. Each range ends where the next begins."""
     results: list[SpfResult | None]
-    """The result for each range, or None where the compiled terms do not decide."""
+    """The result for each range, or None if clients in that range need a full SPF evaluation."""
     is_complete: bool
     """False if further DNS answers would allow more terms to be compiled."""
 

@@ -57,7 +57,7 @@ class Probes:
         return refusal if time.monotonic() < end else self._zones.get(zone, "")
 
     def test_servers(self) -> None:
-        """Schedule a test of the name servers, which repeats for as long as the first server is failing."""
+        """Schedule a test of the name servers, which repeats as long as the first configured server is failing."""
         self._is_in_doubt = True
         if self._testing is None or self._testing.done():
             self._testing = asyncio.create_task(self._test_servers())

@@ -33,8 +33,8 @@ def is_exempt(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
 def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> bool:
     """Return True if the mail should be rechecked as a possible reply from a correspondent.
 
-    That is the case if the client's suspicious name ruled this out at first, but the client passes SPF and is on no
-    blocklist. A bot gains nothing here by publishing its own SPF record.
+    The first check ignores correspondents if the client's name is suspicious. Such a client gets a second chance if it
+    passes SPF and is on no blocklist. A bot gains nothing here by publishing its own SPF record.
     """
     is_vouched = facts.spf.result == "pass" and not facts.listed_by
     return (

@@ -68,7 +68,7 @@ class Network(NamedTuple):
 
 
 class Budget:
-    """Tracks the limits across all records of one evaluation. Its methods raise `SpfPermError` beyond them."""
+    """The resource budget for all records of one SPF evaluation. Exceeding a limit raises `SpfPermError`."""
 
     def __init__(self) -> None:
         self._networks = 0
@@ -85,7 +85,7 @@ class Budget:
             self.add(networks="".join(texts).count(".") if kind == "MX" else len(texts))
 
     def add_terms(self, record: str) -> None:
-        """Charge an SPF record that the library has to parse to the budget."""
+        """Charge the terms, macros and length of an SPF record to the budget, before the library parses it."""
         self.add(terms=record.count(" ") + 1, macros=record.count("%"), size=len(record))
 
     def add(self, *, networks: int = 0, terms: int = 0, macros: int = 0, size: int = 0) -> None:
@@ -162,9 +162,10 @@ def number_of(address: str) -> int:
 
 
 def named_pass(version: int, prefix: int, domains: tuple[str, ...]) -> SpfResult:
-    """Return the SPF pass for a client in a network with this prefix length, which the last of `domains` permits.
+    """Return the `pass` result for a client that matched a network with this prefix length.
 
-    The network counts as a host or a range, depending on its size. One that is wider than `WIDEST` counts as neither.
+    The network comes from the SPF record of the last of `domains`. It counts as a host or a range, depending on its
+    size, or as neither if it is wider than `WIDEST`.
     """
     if prefix < WIDEST[version]:
         return SpfResult("pass")

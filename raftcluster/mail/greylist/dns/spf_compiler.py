@@ -118,10 +118,11 @@ class Compiler:
         return answer.texts
 
     async def _add_record(self, domains: tuple[str, ...], included_as: str | None) -> str:
-        """Add the ranges from the record of the last of `domains`, and return its result for all other clients.
+        """Add the ranges from one domain's SPF record, and return the record's result for clients outside them.
 
-        `domains` starts with the sender's domain, followed by each `include` and `redirect` that led here. For an
-        included record, `included_as` is the final result for a client that passes in it. Otherwise it is None.
+        `domains` starts with the sender's domain, followed by each `include` and `redirect` target, and ends with the
+        domain to compile. For an included record, `included_as` is the final result for a client that passes that
+        record. Otherwise it is None.
         """
         domain = domains[-1]
         if not valid_domain(domain) or domain[-1].isspace():
@@ -159,7 +160,7 @@ class Compiler:
         return await self._add_record((*domains, target), included_as)
 
     def _parse_within_budget(self, text: str) -> _Record:
-        """Parse a record, and charge it to the budget as an evaluation for the most expensive client would.
+        """Parse a record, and charge the budget for its worst-case cost over all clients.
 
         Raises `SpfError` if the record is invalid, or if any client might exceed a limit.
         """
@@ -210,7 +211,7 @@ class Compiler:
             self._has_client_matched = True
 
     def _target(self, term: spftrace.Term, domains: tuple[str, ...]) -> str:
-        """Count a term that causes DNS queries, and return the domain that it names, or else the current domain."""
+        """Count a term against the limit on DNS terms, and return its target domain (by default, the current one)."""
         self._dns_terms += 1
         if self._dns_terms > spftrace.MAX_DNS_TERMS:
             raise _StopCompiling  # More than ten such terms are a permerror (RFC 7208, 4.6.4).

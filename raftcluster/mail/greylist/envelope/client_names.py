@@ -75,7 +75,7 @@ def must_wait_longer(name: str) -> bool:
 
 
 def is_rented_host(name: str | None) -> bool:
-    """Return True for a name with a word such as `vps`, which suggests a host that may well run a mail server."""
+    """Return True if the name has a word such as `vps`, which suggests a rented host and so a likely server."""
     return bool(_RENTED.search((name or "").lower()))
 
 

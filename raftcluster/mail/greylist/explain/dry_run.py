@@ -68,7 +68,7 @@ class DryRun:
         return next((explanation for given, explanation in self._explained if given is answer), answer.reason)
 
     def objection(self) -> str:
-        """Return the DNS finding that kept the mail from passing without a wait, or an empty string."""
+        """Return the reason why DNS denied the mail an exemption, or an empty string."""
         if self._was_conditional or any(verdict.reason == CORRESPONDENT for verdict, _ in self._explained):
             return next(filter(None, map(objection, self.facts)), "")
         return ""

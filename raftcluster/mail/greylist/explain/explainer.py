@@ -94,7 +94,7 @@ class Explainer:
         return {**explanation, "lists": lists, "spf": facts.spf.result, "reply": reply}
 
     def _is_cut_off(self) -> bool:
-        """Return True if the cluster would not decide a check now. Like a check, this waits for an election."""
+        """Return True if the cluster cannot decide checks now. Waits briefly for an election, as a check does."""
         for _ in range(round(_ELECTION_SECONDS / _POLL_SECONDS)):
             outage = self.outage()
             if outage is None or not outage.can_elect:
@@ -103,7 +103,7 @@ class Explainer:
         return True
 
     def _facts_behind(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
-        """Return the DNS facts for a deferred mail whose dry run made no lookup, as when its SPF result was cached."""
+        """Look up the DNS facts for a deferred mail if the dry run made no lookup, e.g. because SPF was cached."""
         if self.dns is None or not explanation["seconds_left"]:
             return DnsFacts()
         question = self.dns.question_after_deferral(settings, mail)

@@ -51,7 +51,7 @@ def as_undecided(explanation: dict[str, Value], settings: Settings) -> dict[str,
 
 
 def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is_alone: bool) -> dict[str, Value]:
-    """Explain the verdict that the records give a request at `now`. Call this inside a `Host.query`.
+    """Explain which verdict a request would get from the records at `now`. Call this inside a `Host.query`.
 
     `is_alone` is True if the node decides without the cluster, in which case `own` holds its local records. In the
     result, keys that end in `_ms` are cluster time, and keys that end in `_seconds` are durations.

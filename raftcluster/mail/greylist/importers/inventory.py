@@ -1,4 +1,7 @@
-"""The data read from a previous greylister, in this greylist's terms. Times are in seconds since the epoch."""
+"""The data read from a previous greylister, converted to this greylist's concepts.
+
+Times are in seconds since the epoch.
+"""
 
 from __future__ import annotations
 
@@ -47,9 +50,9 @@ class Inventory:
     settings: dict[str, Value] = field(default_factory=dict)
     """The settings that the operator chose explicitly in the previous greylister."""
     defaults: dict[str, Value] = field(default_factory=dict)
-    """The previous greylister's defaults, which applied to the settings that the operator has not chosen."""
+    """The previous greylister's default values, for the settings that the operator did not choose."""
     lists: list[tuple[Path, str]] = field(default_factory=list)
-    """The whitelist files, each with what its patterns match: `client` or `recipient`."""
+    """(path, subject) for each whitelist file. The subject is what its patterns match: `client` or `recipient`."""
     entries: list[dict[str, Value]] = field(default_factory=list)
     """List entries that do not come from a file."""
     skipped: list[dict[str, str]] = field(default_factory=list)

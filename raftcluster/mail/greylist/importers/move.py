@@ -179,7 +179,7 @@ class _Move:
             if isinstance(present, Mapping)
             else present
         )
-        """The cluster's settings after the changes so far. In a dry run, what those changes would produce."""
+        """The cluster's settings, including the migration's changes so far. In a dry run, those are only simulated."""
 
     def take_settings(self) -> None:
         """Apply the settings that the operator chose in the previous greylister.
@@ -246,7 +246,7 @@ class _Move:
         return taken
 
     def take_entries(self) -> int:
-        """Add the valid list entries that belong to no file, and return their number."""
+        """Add the valid list entries that did not come from a file, and return how many there were."""
         valid = {}
         for entry in self._found.entries:
             try:

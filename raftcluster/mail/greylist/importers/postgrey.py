@@ -25,7 +25,7 @@ _TRIPLET: Final = re.compile(rb"([0-9a-f.:]+)(/32|/128)?/(|[^@]*@[^/]*|[^/]*)/(.
 _VALUE: Final = re.compile(rb"(\d{1,11}),(\d{1,11})(?:,.*)?")
 _HASH: Final = re.compile(rb"[0-9a-f]{40}")
 _PASSES_MAX: Final = 10**8
-"""Threshold for the first number of a row. Below it, the number may be a count of passes rather than a timestamp."""
+"""Upper bound for a count of passes. If a row's first number is at least this large, it is a timestamp."""
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:

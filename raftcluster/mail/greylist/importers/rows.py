@@ -76,7 +76,7 @@ class InventoryRows:
         """Records that keep the previous greylister's keys, because they are hashes or lack a part of the triplet."""
         self.clients = SpooledRows(_join_clients)
         self.end = 0
-        """The time at which the last of the triplets and inherited records expires."""
+        """The latest expiry time among the triplets and inherited records."""
         self.expired = 0
         """The number of records and clients that were skipped because they had expired."""
         self.schemes: set[KeyScheme] = set()
@@ -89,7 +89,7 @@ class InventoryRows:
         self._add_predecessor_scheme(inventory)
 
     def drop_inherited(self) -> None:
-        """Discard the inherited records. No check could find them if the cluster rejected their scheme."""
+        """Discard the inherited records, which checks cannot find if the cluster rejects their key scheme."""
         self.inherited = SpooledRows(_join_records)
 
     def _add_triplets(self, inventory: Inventory) -> None:

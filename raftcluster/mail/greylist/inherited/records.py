@@ -41,7 +41,7 @@ log = logging.getLogger("raftcluster.greylist")
 
 @dataclass(slots=True)
 class _LookUp:
-    """A list of checks queued for the tick thread, with the arguments of `InheritedRecords.adopt`."""
+    """A batch of checks that is queued for lookup on the tick thread. See `InheritedRecords.adopt`."""
 
     commands: Sequence[bytes]
     keys: Sequence[Sequence[bytes]]
@@ -122,10 +122,10 @@ class InheritedRecords:
         make_request: Callable[[int], CheckRequest],
         on_adopted: Callable[[Sequence[int]], None],
     ) -> None:
-        """Call `on_adopted` once, with the indexes of the checks that pass because of a record under their `keys`.
+        """Look up checks in the inherited records, and call `on_adopted` once with the indexes of those that pass.
 
-        `make_request` returns the full check at an index. This method does not wait for the tick thread, because other
-        checks would queue behind it.
+        `keys` holds the keys to look up for each check, and `make_request` returns the full check at an index. This
+        method does not wait for the tick thread, because other checks would queue behind it.
         """
         pending = [at for at, its_keys in enumerate(keys) if its_keys]
         self._waiting.append(_LookUp(commands, keys, make_request, on_adopted, pending, []))
@@ -166,7 +166,7 @@ class InheritedRecords:
         self._schedule()
 
     def _adopt(self, look_up: _LookUp, ats: list[int]) -> None:
-        """Look up the checks at the indexes `ats`, and create a record for each that an inherited record lets pass."""
+        """Look up the checks at the given indexes. Each that passes gets an ordinary record for its triplet."""
         with suppress(RaftclusterError):  # The checks themselves deal with a node that cannot read or submit.
             rows = self._host.query(NAME, partial(self._read_rows, look_up, ats))
             look_up.adopted.extend(rows)

@@ -59,7 +59,7 @@ class DeskEntries:
         return [network for entry in self.entries(sender) for network in desk_networks(entry)]
 
     def has_client(self, sender: bytes, client: str) -> bool:
-        """Return True if the client is in one of the sender's `networks`."""
+        """Return True if the help desk has allowed this sender's mail from the client's network."""
         return any(is_within(client, network) for network in self.networks(sender))
 
     def find(self, client: str, name: str | None, sender: bytes) -> tuple[Any, ...] | None:

@@ -26,7 +26,7 @@ class EntryMatch(NamedTuple):
     matches: bool
     decides: bool
     why: str
-    """A phrase for the operator: that the entry decides, or why it does not match or does not decide."""
+    """A phrase for the operator that says whether the entry decides the outcome, and if not, why."""
 
 
 def match_entry(entry: ListEntry, query: ListQuery, ruling: Ruling, now: int, delimiters: str = "") -> EntryMatch:

@@ -80,7 +80,7 @@ def required_ending(pattern: str) -> str:
 
 
 _Group = dict[str, tuple[int, tuple[str, ...]]]
-"""Maps each expression that is to be compiled into one automaton to its size in steps and its required literals."""
+"""The expressions for one automaton, each mapped to its size in steps and its required literals."""
 
 
 class _Automaton(NamedTuple):
@@ -92,7 +92,10 @@ class _Automaton(NamedTuple):
     """The expressions, indexed by their number in the automaton."""
     match: Callable[[bytes], list[int] | None]
     has_ending: Callable[[str], object]
-    """Prefilter that takes a reversed string, and returns None if it lacks every expression's `required_ending`."""
+    """Suffix prefilter, which takes a reversed string.
+
+    It returns None if the string does not end with the `required_ending` of any of the expressions.
+    """
     literals: Filed
     """The index of the expressions' `required_literals`.
 

@@ -153,7 +153,7 @@ def download(lists: Lists, name: str) -> tuple[str, Entries]:
 
 
 def replace(lists: Lists, name: str, previous: str, before: Entries, after: Entries, author: str, reason: str) -> int:
-    """Upload the entries `after` to replace the file's version `previous`. Return the new revision."""
+    """Replace version `previous` of an imported file with the entries `after`. Return the lists' new revision."""
     return _put(lists, name, previous, after, _changes(*_difference(before, after)), author, reason)
 
 

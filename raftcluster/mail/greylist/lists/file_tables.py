@@ -94,7 +94,7 @@ def read_parts(tables: ReadTables, version: str) -> list[bytes]:
 
 
 def upload(tables: Tables, time: int, version: str, number: int, part: Value) -> None:
-    """Store the next part of a version."""
+    """Store the next part of an upload. Raises `Rejected` if it is malformed, out of order or over a limit."""
     entries = len(to_part(part).patterns)
     row = codec.pack(part)
     uploads = _sweep_uploads(tables, time)

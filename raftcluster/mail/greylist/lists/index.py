@@ -224,7 +224,7 @@ class ListIndex:
         return Ruling(ALLOWED, ListEntry(*first))
 
     def has_client(self, client: str) -> bool:
-        """Return True if an entry matches this client address. Raises `Rejected` if the address is invalid."""
+        """Return True if an entry matches this client address. May raise `Rejected` for an invalid address."""
         return self._client(client) is not None
 
     def has_listed_names(self) -> bool:
@@ -351,11 +351,11 @@ class _Texts:
         return self._find_wider(text or "<>", text.rpartition("@")[2] if "@" in text else "")
 
     def may_have_name_below(self, domain: str) -> bool:
-        """Return False if `find_name` finds nothing for any name that has one more label than this domain."""
+        """Return False if no entry can match a host name directly below this domain."""
         return domain in self._parents or self._may_have_wider(f".{domain}", domain)
 
     def may_have_address_at(self, domain: str) -> bool:
-        """Return False if `find_address` finds nothing for any address at this domain."""
+        """Return False if no entry can match an address at this domain."""
         domains = self._address_domains
         return domain in domains or "" in domains or self._may_have_wider(f"@{domain}", domain)
 

@@ -51,9 +51,9 @@ BRIEF_FILE_ENTRIES: Final = 10_000
 BRIEF_EXPRESSIONS: Final = 100
 """Maximum number of new regular expressions of one kind that a check compiles inline."""
 OUTDATED_SECONDS: Final = 60.0
-"""Age threshold for an outdated index.
+"""Age of a missed change beyond which the index is outdated, and must not be used for checks.
 
-An index is outdated if it lacks a change that is already older than this when the node learns of it.
+The age is measured when the node learns of the change.
 """
 OUTDATED_WAIT_SECONDS: Final = 1.0
 """How long checks wait for an outdated index to be replaced. Short enough to leave time for their decision."""
@@ -70,7 +70,7 @@ class Contents(NamedTuple):
 
     revision: int
     entries: list[ListEntry]
-    """The entries that belong to no file, including expired ones."""
+    """The individually added entries, including expired ones."""
     files: dict[ListFile, KeyedEntries]
     of_files: KeyedEntries
     """The merged entries of all files, reused by every index until a file changes."""
@@ -211,7 +211,7 @@ class ListIndexer(Background):
             self._note_change()
 
     def read_entries(self, deadline: float = limits.CALL_SECONDS) -> list[ListEntry]:
-        """Return the stored entries that belong to no file. Raises `Unavailable`."""
+        """Return the individually added entries. Raises `Unavailable` if they cannot be read."""
         found: list[ListEntry] = []
         after = b""
 

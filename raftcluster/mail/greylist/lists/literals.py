@@ -56,7 +56,7 @@ Filed = dict[str, tuple[tuple[str, ...], ...]]
 def file_by_gram(expressions: Iterable[tuple[str, ...]]) -> Filed:
     """Index each expression's `required_literals` by their rarest n-gram.
 
-    That way, a common n-gram such as `.com` leads to few expressions.
+    That way, few expressions are indexed under a common n-gram such as `.com`.
     """
     grams = {literals: set().union(*map(grams_of, literals)) for literals in expressions}
     counts = Counter(chain.from_iterable(grams.values()))

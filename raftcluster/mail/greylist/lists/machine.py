@@ -43,7 +43,7 @@ NAME: Final = "lists"
 ENTRIES: Final = "entries"
 CHANGES: Final = "changes"
 FEATURE: Final = "raftcluster.greylist-list-files"
-"""The feature required for imported files, and for wide patterns such as regular expressions (see `rules`)."""
+"""The feature required for imported files, and for the *wide* patterns of `rules`, such as `/.../`."""
 
 ENTRIES_MAX: Final = 10_000
 """Maximum number of entries, not counting imported files. Every node rereads all of them after a change."""

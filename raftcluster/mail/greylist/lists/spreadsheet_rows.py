@@ -21,7 +21,7 @@ _OTHER_WORDS: Final = "blacklist|dunno|reject|defer|discard|hold|deny|block"
 _ACTION_WORD: Final = f"(?i:{_ALLOWING_WORDS}|{_GREYLISTING_WORDS}|{_OTHER_WORDS})"
 _ACTION: Final = re.compile(rf"{_ACTION_WORD}|(?:REJECT|DEFER|DISCARD|HOLD)\s.*")
 _LEADING_ACTION: Final = re.compile(rf'^("?) *{_ACTION_WORD} *\1[;,]')
-"""Matches an action right after the pattern, ended by either separator, as in `a.example;greylist, since May`."""
+"""Matches an action directly after the pattern, followed by `;` or `,`, as in `a.example;greylist, since May`."""
 _ALLOWING: Final = re.compile(_ALLOWING_WORDS, re.IGNORECASE)
 _REFUSAL: Final = rf"(?:{_OTHER_WORDS})(?:ed|_\w+)?|denied|[45]\d\d"
 _AGAINST_ALLOWING: Final = re.compile(

@@ -53,7 +53,7 @@ log = logging.getLogger("raftcluster.greylist")
 KEPT_MAX: Final = 1_000_000
 """Maximum number of local records, about 500 MB. Further new triplets are deferred and not stored."""
 GROUP: Final = 256
-"""Group commit size: lists of checks share one disk write until their total reaches this number."""
+"""Group commit size: batches of checks are added to one disk write until they total this many checks."""
 WAITING_MAX: Final = 10_000
 """Queue capacity, in checks. While the queue is full, further mail is deferred immediately."""
 RETRY_SECONDS: Final = 1.0
@@ -188,7 +188,7 @@ class LocalDecisions(Background):
         return Own(self._records.find(request.key), client, related)
 
     def find_allowed_network(self, request: CheckRequest) -> None:
-        """Rebuild a request for its client's network under a former prefix length, if that network is auto-allowed.
+        """Switch a request to its client's network under a former prefix length, if that network is auto-allowed.
 
         Only this node's local client table is consulted.
         """
@@ -504,7 +504,7 @@ def _merged_form(value: LocalRecord | ClientRecord | LocalAlias, row: bytes) -> 
 
 
 class _Group:
-    """The results of a group of checks, buffered until they are written to disk together."""
+    """The write buffer for one group commit: the rows and outcomes of checks that are not on disk yet."""
 
     def __init__(self, applied: Applied) -> None:
         self.applied = applied

@@ -114,7 +114,7 @@ class LocalAlias(NamedTuple):
 
 
 OwnRelated = Sequence[tuple[bytes, bytes, LocalRecord | None]]
-"""The matches in the node's local tables for the aliases of a check.
+"""The local records that a check's aliases point to.
 
 Each item is (alias kind, record key, record). The record is None if it has already been merged.
 """
@@ -224,7 +224,7 @@ class LocalTable(Generic[R]):
 
 
 class Applied:
-    """The records from which a group of checks is decided: the cluster's applied tables joined with the local ones.
+    """The state needed to decide a group of checks locally: the cluster's applied tables joined with the local ones.
 
     Must be constructed inside a `Host.query`.
     """
@@ -233,9 +233,9 @@ class Applied:
         self.current = read_settings(tables)
         self.now = now
         self.records: dict[bytes, tuple[int, Record | None]] = {}
-        """The result of `living_record` for each triplet's key."""
+        """By triplet key: when this node started keeping the record, and the joined record. See `living_record`."""
         self.clients: dict[bytes, tuple[int, ClientRecord | None]] = {}
-        """The result of `living_client` for each client key.
+        """By client key: when local counting started, and the joined client record. See `living_client`.
 
         Only clients that are believed to be auto-allowed are looked up, unless the node counts all clients locally.
         """

@@ -42,7 +42,7 @@ CORRESPONDENT: Final = b"c"
 The alias is the key of the correspondent's record.
 """
 VOUCHED: Final = b"v"
-"""Alias kind for mail that was just deferred but turns out to be exempt by SPF. The triplet passes and becomes known.
+"""Alias kind that lets a just-deferred triplet pass and become known, because SPF turned out to exempt the mail.
 
 The alias is the triplet's own key.
 """
@@ -67,10 +67,10 @@ class Standing(NamedTuple):
 
 
 def standing_of(own: Record | None, related: Related, now: int, waits: Waits) -> Standing:
-    """Return the most favorable state that a triplet can claim from its own record and the related ones.
+    """Return the most favorable state among a triplet's own record and the records that its aliases point to.
 
     In order of preference, that is a pass of the same mail, a completed wait of the same mail, a pass granted by a
-    `VOUCHED`, `SENDER` or `CORRESPONDENT` alias, and the wait of the same mail that started first.
+    `VOUCHED`, `SENDER` or `CORRESPONDENT` alias, and the earliest wait of the same mail.
     """
     best = Standing(0, 0, False, b"")
     candidates = related if own is None or own.expires <= now else [(b"", own), *related]
@@ -102,7 +102,7 @@ def read_related(tables: ReadTables, aliases: bytes, now: int, but: bytes = b"")
 
 
 def earned(aliases: bytes, passed: bool) -> list[bytes]:
-    """Return the subset of the packed `aliases` to store for a triplet after its check."""
+    """Return the aliases to store after a check: `ATTEMPT` ones always, and `SENDER` ones if the mail passed."""
     return [alias for kind, alias in ALIAS.iter_unpack(aliases) if kind == ATTEMPT or (passed and kind == SENDER)]
 
 

@@ -28,7 +28,7 @@ _TABLES: Final = (record.RECORDS, aliases.ALIASES, clients.CLIENTS, tombstones.F
 
 
 class DirectTables(Protocol):
-    """The tables that the applier passes to a machine."""
+    """The applier's tables, as far as the C extension needs them: with direct access to their layers."""
 
     def direct(self, table: str) -> DirectTable:
         """Return direct access to a table for the rest of the log entry. Writes are not validated or rolled back."""
@@ -67,7 +67,7 @@ def open_batch(
     due: expiry.Due,
     counts: dict[bytes, list[int]],
 ) -> CheckBatch:
-    """Open a batch for one log entry. The batch leaves checks with a flag outside the mask `flags` to `apply`."""
+    """Open a batch for one log entry. Checks with a flag outside the mask `flags` are left to the Python code."""
     direct = [tables.direct(table) for table in _TABLES]
     terms = terms_of(current, flags)
     return CheckBatch(terms, time, direct, clients.client_key, clients.COUNTS, tombstones.TRIPLET, due, counts)
@@ -75,7 +75,7 @@ def open_batch(
 
 @lru_cache(maxsize=2)
 def terms_of(current: SettingsRevision, flags: int) -> dict[str, int]:
-    """Return the settings and constants that checks depend on."""
+    """Return the settings and constants that the C extension needs to apply checks."""
     return {
         "revision": current.revision,
         "training": current.settings.training,

@@ -115,7 +115,10 @@ def count(tables: Tables, key: bytes, network: bytes, time: int, life: int, need
 
 
 def merge_client(tables: Tables, key: bytes, client: ClientRecord, time: int, life: int, needed: int) -> int | None:
-    """Merge a client record that a node counted locally. The return value has the same meaning as that of `count`."""
+    """Merge a client record that a node counted locally.
+
+    Return the client's expiry time if its row is new and must be added to the expiry index, and None otherwise.
+    """
     row = tables.get(CLIENTS, key)
     old = None if row is None else ClientRecord.unpack(row)
     client = client._replace(

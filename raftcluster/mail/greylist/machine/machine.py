@@ -87,12 +87,12 @@ NAME: Final = "greylist"
 SETTINGS: Final = "settings"
 
 TICK_KEYS: Final = 64
-"""Number of keys that each log entry checks for expiry, as long as the feature for `pace` is not enabled.
+"""Number of keys that each log entry checks for expiry, until rate-limited expiry (see `pace`) is enabled.
 
-An entry checks one more key for each of its checks and new aliases.
+An entry examines one more key for each of its checks and new aliases.
 """
 WIDTHS_MAX: Final = 4
-"""Maximum number of former network prefix lengths under which a check looks for records, besides the default."""
+"""Maximum number of former network prefix lengths that a check also searches, not counting the default."""
 
 _CURRENT: Final = b"current"
 _TOTAL: Final = b"total"
@@ -376,7 +376,7 @@ class GreylistMachine(GatedMachine):
         time: int,
         current: SettingsRevision,
     ) -> bytes:
-        """Check a triplet that has a record, expired or not."""
+        """Decide a check whose triplet already has a record, expired or not."""
         first, _, expires, passed, nodes, known, deferrals, passes = FRESH.unpack_from(old)
         waits = current.access_line_waits if flags & check.ACCESS_LINE else current.waits
         action, first, expires_now, before, left, delayed = decide(

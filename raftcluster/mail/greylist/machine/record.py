@@ -34,9 +34,9 @@ class Record(NamedTuple):
     last: int  # The time of the latest attempt. `join` takes the later one.
     expires: int  # From this time on, the record no longer counts. `join` takes the later one.
     passed: bool  # `join` counts the triplet as passed if either copy does.
-    # Each item is (node, deferred, passed), sorted by node. `join` takes the greater counts for each node.
+    # (node, deferred, passed) for each node, sorted by node. `join` takes the greater counts for each node.
     counters: tuple[tuple[bytes, int, int], ...]
-    triplet: bytes  # The packed triplet is empty under `privacy`. `join` prefers one that is not empty.
+    triplet: bytes  # The packed triplet, or empty under `privacy`. `join` prefers a nonempty one.
 
     def pack(self) -> bytes:
         first, last, expires, passed, counters, triplet = self

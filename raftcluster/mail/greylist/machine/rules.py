@@ -45,7 +45,7 @@ Action = Literal["pass", "defer"]
 
 KEY_BYTES: Final = 16
 ANY_NETWORK: Final = b"*"
-"""The network in the record of a correspondent."""
+"""The wildcard that a correspondent's record has in place of a client network."""
 _CLIENTS_KEPT: Final = 16_384  # Clients recur, and parsing an address costs more than the rest of a check.
 _END_BYTES: Final = 256
 """Bytes kept from each end of an overlong address. Enough for any domain."""

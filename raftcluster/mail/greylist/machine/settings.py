@@ -41,7 +41,10 @@ _FIRST: Final = tuple(
 The order must stay, because it decides which of several errors is returned.
 """
 ANY_DELAY: Final = FEATURES.feature_of["greylist command configure"]
-"""The feature that lets a cluster whose greylist is already in use lower `delay` below a minute for the first time."""
+"""The feature that allows a `delay` below a minute to be set on a greylist that is already in use.
+
+It is needed only the first time, when `lab` is turned on.
+"""
 
 _SCHEMES: Final = re.compile(
     r"(?:[a-z-]{1,32}/(?:[12]?[0-9]|3[0-2])/(?:[0-9]{1,2}|1[01][0-9]|12[0-8])/[0-9]{1,12}(?: |\Z)){0,32}"
@@ -89,7 +92,7 @@ _PLACES: Final = {
 
 
 def _is_free_text(name: str, value: Value) -> bool:
-    """Return True if a reply or header text needs the rule `free-texts`.
+    """Return True if a reply or header text is valid only under the feature-gated rule `free-texts`.
 
     Without that rule, `_check_text` and `_check_header` behave as in the first release: they require exactly one `%s`,
     and no other `%` except a header's `%h`.

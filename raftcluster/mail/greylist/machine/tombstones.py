@@ -38,7 +38,7 @@ OTHERS_MAX: Final = 200
 SWEEP_ROWS: Final = 1_000
 """Rows scanned by one `sweep` command, which takes a few milliseconds."""
 ENTRY_ROWS: Final = 64
-"""Rows by which an ordinary log entry advances an unfinished sweep."""
+"""Number of rows of an unfinished sweep that an ordinary log entry scans."""
 
 _COUNTS: Final = Struct(">QQ")
 _HELD: Final = b"forgotten"

@@ -34,13 +34,13 @@ from raftcluster.mail.greylist.records.record_file import Format, exported, load
 from raftcluster.mail.greylist.records.sweep_rounds import plan_round
 
 LOOK_ROWS: Final = 250
-"""Number of rows that one read matches against a selection. Such a read delays checks by about a millisecond."""
+"""Number of rows that one read compares with a selection. Such a read delays checks by about a millisecond."""
 HINTED_ROWS: Final = 2_000
 """Number of rows that one read scans if there is no selection, or if the selection has a prefilter (`hint`)."""
 PAGE_BYTES: Final = 1 * limits.MIB
 """Target size of a page. No further record is added once the packed records reach it."""
 MAIL_SECONDS: Final = 1.0
-"""How long after the cluster's last check `forget` keeps throttling itself in favor of mail."""
+"""How long `forget` stays throttled after the cluster's last check."""
 SWEEP_AHEAD_SECONDS: Final = 0.05
 """How long `forget` sweeps before it waits for the slowest member, whose checks queue behind the sweeps."""
 SWEEP_SECONDS: Final = 60.0

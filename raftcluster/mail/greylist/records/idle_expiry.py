@@ -19,7 +19,7 @@ A small site writes an entry every hour anyway, so it needs no additional ones.
 POLL_INTERVAL: Final = 60.0
 """Seconds between polls for overdue keys."""
 ENTRY_INTERVAL_MS: Final = pace.LONGEST_STEP_MS // 2
-"""How long overdue expiry may go without a step before this task adds a log entry."""
+"""Maximum interval between steps of overdue expiry. After that, this task proposes a command to drive it."""
 
 
 class IdleExpiry(Background):
@@ -37,7 +37,10 @@ class IdleExpiry(Background):
         return ENTRY_INTERVAL_MS / 1000 if self._is_behind else POLL_INTERVAL
 
     def _needs_entry(self, tables: ReadTables, time: int) -> bool:
-        """Record whether expiry is behind. Return True if it is, and neither mail nor another node is advancing it."""
+        """Return True if expiry is behind, and neither mail nor another node is advancing it.
+
+        Also updates `_is_behind`.
+        """
         if self._gate.is_hidden("greylist rule", "paced"):
             return False
         due_at = time if self._is_behind else max(0, time - OVERDUE_MS)

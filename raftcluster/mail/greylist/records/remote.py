@@ -23,7 +23,7 @@ CALLS: Final = CallTable()
 
 
 def _with_real_author(arguments: dict[str, Value], recorded: Callable[[Value], Value]) -> dict[str, Value]:
-    """Return the arguments of `Records.put`, with the author in `why` replaced by the one to be recorded."""
+    """Return the arguments of `Records.put`, with the author in `why` replaced by `recorded(author)`."""
     if (why := arguments.get("why")) is None:
         return arguments
     match why:

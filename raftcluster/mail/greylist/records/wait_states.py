@@ -45,7 +45,7 @@ def with_ended_wait(record: Record, time: int) -> Record:
 
 
 class WaitStates:
-    """Reports whether mail is still waiting, whichever host saw it.
+    """Reports whether a mail is still waiting, regardless of which host deferred it.
 
     May be called from any thread except the tick thread.
     """

@@ -1,8 +1,9 @@
 """The pipeline that every check goes through: five stages over a list of mails. A single check is a list of one.
 
-The policy server, the library, workers and `explain` all use it. A setting changes what a stage does, and never selects
-a different code path. Read `pipeline`, which connects the stages, and `batch`, which they pass along. Then read the
-stages in order:
+The policy server, the library, workers and `explain` all use it. A setting changes what happens within a stage, but not
+the sequence of stages. For example, with `replicate` off, stage 3 decides from the node's own table instead of asking
+the cluster. Read `pipeline`, which connects the stages, and `batch`, which they pass along. Then read the stages in
+order:
 
 =================  ===========================================================================================
 `stage1_screen`    filters out invalid and exempt mail, which is answered without a command.

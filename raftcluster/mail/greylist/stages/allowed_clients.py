@@ -48,7 +48,7 @@ class AllowedClients:
 
     @property
     def late(self) -> bool:
-        """True if `refresh` must be called before a check."""
+        """True if the cache has been stale for so long that it must be refreshed before the next check."""
         return self._is_stale and time.monotonic() >= self._next_read_at + LATE_SECONDS - LOOK_SECONDS
 
     def refresh(self) -> None:

@@ -74,7 +74,8 @@ class MailBatch:
     def under(self, current: SettingsRevision, request_ids: Sequence[bytes | None]) -> MailBatch:
         """Return a batch of the same mails under different settings. The new batch must be packed again.
 
-        An SPF result may mean something else under those settings, so each mail's `is_spf_open` is set again.
+        An SPF result may mean something else under those settings, so `is_spf_open` is set for each mail, which makes a
+        deferral consult DNS again.
         """
         findings = [
             each._replace(request_id=request_id, is_spf_open=True)
@@ -84,7 +85,7 @@ class MailBatch:
 
 
 class Outdated(NamedTuple):
-    """The outcome of a check that was not decided because it was packed under settings older than `current`."""
+    """The outcome of a check that must be re-run, because it was packed under settings older than `current`."""
 
     current: SettingsRevision
     is_id_used: bool

@@ -50,7 +50,10 @@ class Collector:
         watch: OverdueWatch,
         call_soon: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`catch_up` refreshes stale state and returns the settings. `call_soon` runs work on the tick thread."""
+        """Create a collector that feeds `pipeline`.
+
+        `catch_up` refreshes stale state and returns the settings. `call_soon` runs work on the tick thread.
+        """
         self._catch_up = catch_up
         self._pipeline = pipeline
         self._answering = answering

@@ -71,7 +71,8 @@ class CheckIntake:
     def needs_record(self, mail: Mail) -> bool:
         """Return True if the mail can only be decided by looking up its greylist record.
 
-        That is not so if it is invalid, exempt, or exempt subject to a DNS lookup, or while the lists are not indexed.
+        The result is False if the mail is invalid, exempt, or exempt subject to a DNS lookup, and while the lists are
+        not indexed.
         """
         batch, _ = self._screen.screen(self._settings.known or SettingsRevision(0, {}), [mail])
         return bool(batch.mails)

@@ -46,10 +46,10 @@ def cluster_seconds(deadline: float) -> float:
 
 
 class OverdueWatch(Background):
-    """The watchdog thread that answers checks that the node fails to answer in time. May be used from any thread."""
+    """A watchdog thread that gives a fallback verdict to overdue checks. May be used from any thread."""
 
     def __init__(self, overdue: Callable[[Mail], Verdict]) -> None:
-        """`overdue` returns the verdict for an overdue check, and must not block."""
+        """Create the watchdog. `overdue` returns the verdict for an overdue check, and must not block."""
         super().__init__("overdue")
         self._overdue = overdue
         self._ends: dict[Callable[[], None], float] = {}

@@ -34,7 +34,7 @@ class Pipeline:
         dns: DnsChecks | None,
         on_facts: Callable[[DnsFacts], None] = lambda facts: None,
     ) -> None:
-        """`on_facts` is called with each DNS answer that a check uses."""
+        """Connect the stages. `on_facts` is called with each DNS answer that a check uses."""
         self._screen = screen
         self._packer = packer
         self._decider = decider
@@ -43,9 +43,10 @@ class Pipeline:
         self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
 
     def prepare(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
-        """Screen and pack the mails under these settings. Return the batch, and the mails that are not in it.
+        """Screen and pack the mails under the given settings.
 
-        This may wait briefly for the tick thread, to read changed lists.
+        Returns the batch of mails to be decided, and the screening results of the others, such as exempt or invalid
+        ones. May wait briefly for the tick thread, to read changed lists.
         """
         batch, sorted_out = self._screen.screen(current, mails)
         if batch.mails:
@@ -55,7 +56,8 @@ class Pipeline:
     def start(self, batch: MailBatch, sorted_out: SortedOut, on_answers: OnAnswers, end: float) -> None:
         """Start deciding the prepared mails. Their answers are due by the `time.monotonic()` value `end`.
 
-        `on_answers` receives each place once. It runs on any thread, possibly before this returns, and must not block.
+        `on_answers` receives each mail's answer exactly once. It runs on any thread, possibly before this returns, and
+        must not block.
         """
         if batch.mails:
             batch.on_answers = on_answers

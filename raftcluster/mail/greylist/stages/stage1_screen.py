@@ -63,7 +63,7 @@ class Unscreened(NamedTuple):
 
 
 SortedOut = dict[int, Rejected | Verdict | ConditionalExemption | Unscreened]
-"""The mails that do not join the batch, keyed by their places in ascending order."""
+"""The screening results of the mails that do not join the batch, by ascending index in the caller's list."""
 
 
 class Screen:
@@ -181,7 +181,7 @@ class Rules:
     # return False for a mail, `rule` returns `SILENT`. A false positive only costs time.
 
     def concerns_client(self, client: str) -> bool:
-        """Return True if a client may be invalid, or the lists have an entry for it."""
+        """Return True if the client's address may be invalid, or if a list entry matches it."""
         try:
             packed_address(client)
         except (OSError, ValueError):
@@ -189,9 +189,9 @@ class Rules:
         return self.index.has_client(client)
 
     def concerns_names(self, ending: str) -> bool:
-        """Return True if a rule may apply to a client whose name has this ending, which starts at its first dot.
+        """Return True if a rule may apply to a client whose name has this ending.
 
-        The ending of a name without a dot is the whole name.
+        The ending is the name from its first dot on, or the whole name if it has no dot.
         """
         if self._settings.clients == "suspicious" or (self._settings.exempt_providers and is_provider(ending)):
             return True
@@ -222,7 +222,7 @@ class Sieve:
         """Create a sieve that caches the results of `rules` for up to `kept` values of each mail field."""
 
     def concerned(self, mails: Sequence[Mail]) -> Sequence[int]:
-        """Return the ascending places of all mails that may be invalid, exempt or listed."""
+        """Return the indexes, in ascending order, of all mails that may be invalid, exempt or listed."""
         return range(len(mails))
 
 

@@ -130,7 +130,7 @@ class CheckPacker:
     """
 
     def __init__(self, node_id: str, node: bytes, parts: Parts, constants: Format) -> None:
-        """`node` is the label that represents `node_id` in records."""
+        """Create a packer. `node` is the label that represents `node_id` in records."""
 
     def pack(
         self, mails: Sequence[Mail], findings: Sequence[Findings], allow: Callable[[bytes], bool] | None

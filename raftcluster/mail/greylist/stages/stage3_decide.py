@@ -46,7 +46,7 @@ from raftcluster.mail.greylist.stages.verdicts import Verdicts
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 LOCAL_DECISION_SECONDS: Final = 0.400
-"""Maximum time reserved out of a check's deadline for a local decision, which may flush a slow disk several times."""
+"""Maximum part of a check's deadline that is reserved for a local decision, which may need several fsyncs."""
 LOCAL_SHARE: Final = 0.2
 """Maximum fraction of a check's deadline that is reserved for a local decision."""
 OUTAGE_SHARE: Final = 1 / 3
@@ -106,7 +106,7 @@ class Decider:
     # Decisions by the cluster.
 
     def _merge_and_propose(self, local: LocalDecisions, batch: MailBatch, on_decided: OnDecided) -> None:
-        """Propose the checks. One whose triplet has a local record is proposed after that record has been merged."""
+        """Propose the checks. If a check's triplet has a local record, that record is merged first."""
 
         def on_merged(one: MailBatch, error: RaftclusterError | None) -> None:
             if error is None:
@@ -212,7 +212,8 @@ class Decider:
     ) -> None:
         """Decide using this node's own table.
 
-        A mail that the table has no room for gets a degraded verdict, with its item of `errors` as the reason.
+        If the table cannot decide a mail, for example because it is full, the mail gets a degraded verdict. Its item of
+        `errors` supplies the reason.
         """
         lists = []
         for start in range(0, len(batch.mails), GROUP):

@@ -53,13 +53,13 @@ DNS_SHARE: Final = 0.5
 _END_STEP_SECONDS: Final = 0.05
 """Maximum difference between the deadlines of mails that are re-run together, since they share the earliest one."""
 _DEFERRALS: Final = ("new", "early")
-"""Verdict reasons that mean a triplet is deferred because of its record, and not because the cluster failed."""
+"""Verdict reasons for a deferral that is based on the triplet's record, rather than on a cluster failure."""
 
 OnAnswer = Callable[[Answer], None]
 
 
 class _Waiting(NamedTuple):
-    """A mail that has left its batch to wait for DNS."""
+    """A mail that was taken out of its batch to wait for DNS."""
 
     current: SettingsRevision
     mail: Mail
@@ -79,7 +79,10 @@ class Review:
         count_exempt: Callable[[Sequence[Verdict]], None],
         on_facts: OnFacts,
     ) -> None:
-        """`go_round` re-runs a batch through stages 2 and 3. `on_facts` receives each DNS answer that a check uses."""
+        """Set up the review.
+
+        `rerun` sends a batch through stages 2 and 3 again. `on_facts` receives each DNS answer that a check uses.
+        """
         self._go_round = go_round
         self._by_dns = None if dns is None else _DnsReview(dns, go_round, count_exempt, on_facts)
 

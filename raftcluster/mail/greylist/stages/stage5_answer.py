@@ -51,7 +51,7 @@ class Answering:
     def answer_list(
         self, callback: OnAnswers, mails: Sequence[Mail], source: str, places: Sequence[int], answers: Sequence[Answer]
     ) -> None:
-        """Answer the mails at `places` of one call of `submit_many`."""
+        """Log and deliver the answers for the mails at the indexes `places` of one `submit_many` call."""
         if {*map(type, answers)} != {Verdict}:
             for answer in answers:
                 if not isinstance(answer, Verdict):

@@ -20,9 +20,9 @@ from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.verdict import Verdict, undecided
 
 DEGRADED_KEPT: Final = 10_000
-"""Maximum number of triplets for which the node counts degraded verdicts, for `explain`."""
+"""Maximum number of triplets whose degraded verdicts are counted individually, so that `explain` can show them."""
 INSTANCES_KEPT: Final = 10_000
-"""Maximum number of SMTP transactions for which the node remembers which recipient got the X-Greylist header."""
+"""Size of the cache that records which recipient of each SMTP transaction got the X-Greylist header."""
 VERDICTS_KEPT: Final = 4_096
 """Size of the LRU cache for each kind of verdict. Creating a verdict costs as much as packing its check."""
 
