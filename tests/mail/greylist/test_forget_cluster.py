@@ -7,7 +7,7 @@ import pytest
 from raftcluster import Mail, testing
 from raftcluster.mail.greylist.machine import tombstones
 from raftcluster.mail.greylist.records import api as records_api
-from raftcluster.mail.greylist.records import idle_expiry, sweep_rounds
+from raftcluster.mail.greylist.records import idle_expiry
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -72,14 +72,15 @@ def test_the_waits_for_other_members_share_the_deadline_of_the_call(tmp_path):
 
 
 def test_on_a_slow_disk_forget_takes_small_steps_and_pauses_while_mail_comes(tmp_path, monkeypatch):
-    monkeypatch.setattr(sweep_rounds, "ROUND_SECONDS", 0)
+    monkeypatch.setattr(records_api, "ROUND_SECONDS", 0)
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]
         node.greylist.check_many(MAILS[:30])
         plans = []
+        real_plan_round = records_api.plan_round
 
         def plan_round(sweeps, seconds, has_mail):
-            plans.append(sweep_rounds.plan_round(sweeps, seconds, has_mail=has_mail))
+            plans.append(real_plan_round(sweeps, seconds, has_mail=has_mail))
             return plans[-1]
 
         monkeypatch.setattr(records_api, "plan_round", plan_round)
@@ -88,7 +89,7 @@ def test_on_a_slow_disk_forget_takes_small_steps_and_pauses_while_mail_comes(tmp
         assert {sweeps for _, sweeps in plans} == {1}
         assert all(pause > 0 for pause, _ in plans)
         node.greylist.records.forget(recipient="nobody@example.org")
-        assert plans[-1] == (0, sweep_rounds.SWEEPS_AT_ONCE)
+        assert plans[-1] == (0, records_api.SWEEPS_AT_ONCE)
 
 
 def test_an_idle_cluster_deletes_all_that_has_expired(monkeypatch):

@@ -31,7 +31,7 @@ from raftcluster.mail.greylist.machine.selection import TRIPLET, Selection
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.tombstones import FORGOTTEN
 from raftcluster.mail.greylist.records import api as records_api
-from raftcluster.mail.greylist.records import record_file, sweep_rounds
+from raftcluster.mail.greylist.records import record_file
 from tests.support.local_host import LocalHost
 
 DELAY, WINDOW, LIFE = Settings().waits()
@@ -763,7 +763,7 @@ def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greyli
     selected = len(greylist.records.show(recipient_domain=domain)["records"])
     monkeypatch.setattr(tombstones, "SWEEP_ROWS", 1)
     monkeypatch.setattr(tombstones, "ENTRY_ROWS", 1)
-    monkeypatch.setattr(sweep_rounds, "SWEEPS_AT_ONCE", 2)
+    monkeypatch.setattr(records_api, "SWEEPS_AT_ONCE", 2)
     steps = greylist.records.forgetting(recipient_domain=domain)
     first = next(steps)
     assert len(greylist.records.show(recipient_domain=domain)["records"]) == selected - first["forgotten"] > 0

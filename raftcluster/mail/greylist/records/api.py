@@ -18,6 +18,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
+from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.envelope.idn import spellings_of
@@ -31,7 +32,6 @@ from raftcluster.mail.greylist.machine.selection import KINDS, TRIPLET, Selectio
 from raftcluster.mail.greylist.machine.tombstones import read_tombstone
 from raftcluster.mail.greylist.records import record_file
 from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
-from raftcluster.mail.greylist.records.sweep_rounds import plan_round
 
 LOOK_ROWS: Final = 250
 """Number of rows that one read compares with a selection. Such a read delays checks by about a millisecond."""
@@ -45,6 +45,12 @@ SWEEP_AHEAD_SECONDS: Final = 0.05
 """How long `forget` sweeps before it waits for the slowest member, whose checks queue behind the sweeps."""
 SWEEP_SECONDS: Final = 60.0
 """Default deadline of `forget`. Sweeping a million records takes a few seconds."""
+SWEEPS_AT_ONCE: Final = 8
+"""Maximum number of `sweep` commands that are submitted together, as one round. They share the cost of a log entry."""
+ROUND_SECONDS: Final = 0.025
+"""Target duration of a round while mail is arriving. Longer rounds are shrunk, because checks wait for them."""
+SWEEP_SHARE: Final = 1 / 3
+"""Fraction of the time spent on sweeping while mail is arriving."""
 
 
 class Records:
@@ -347,6 +353,21 @@ class _Spellings(Selection):
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         return any(each.matches(key, packed) for each in self._all)
+
+
+def plan_round(sweeps: int, seconds: float, *, has_mail: bool) -> tuple[float, int]:
+    """Return the pause before the next round of `sweep` commands, and the number of commands in that round.
+
+    This throttles `forget`: it runs at full speed while no mail arrives, and slower otherwise. The previous round had
+    `sweeps` commands, and took `seconds`.
+    """
+    more = min(2 * sweeps, SWEEPS_AT_ONCE)
+    if not has_mail:
+        return 0.0, more
+    rest = rest_after(seconds, SWEEP_SHARE)
+    if seconds > ROUND_SECONDS:
+        return rest, max(1, sweeps // 2)
+    return rest, more
 
 
 def _rows_of_a_read(selection: Selection | None) -> int:
