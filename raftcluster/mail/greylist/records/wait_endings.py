@@ -18,10 +18,10 @@ For example:
 
 The work happens after the verdict, so that no check has to wait for it:
 
-1. `add` receives every verdict, and queues the passes that bypassed the record.
-2. The background thread takes a few passes at a time. `_prepare` derives the keys of each, and decides whether its
-   triplet should be learned.
-3. `_read_commands` looks up the records of earlier attempts in a single read, and builds the merge commands.
+1. `add` receives every verdict, and queues the mails that passed without consulting their record.
+2. The background thread takes a few of those mails at a time. For each, `_prepare_lookup` derives the keys, and decides
+   whether the triplet should be *learned*, that is, stored as known.
+3. `_build_commands` looks up the records of earlier attempts in a single read, and builds the merge commands.
 4. The thread proposes those commands. If neither problem applies, there are none, and nothing is written.
 
 This is best effort: the queue is bounded and kept only in memory, and nothing is done while `replicate` is off.
@@ -59,35 +59,42 @@ from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 MAX_PASSES: Final = 10_000
-"""Queue capacity. On overflow, the oldest passes are dropped."""
+"""Queue capacity. On overflow, the oldest mails are dropped."""
 PASSES_PER_SECOND: Final = 200
 """Rate limit for lookups on each node, so that a flood of exempt mail does not slow down other checks."""
 STEP_PASSES: Final = 16
-"""Number of passes looked up in one read. Checks are blocked during the read."""
+"""Number of mails looked up in one read. Checks are blocked during the read."""
 RETRY_INTERVAL: Final = 2.0
 """Seconds between retries while there is no quorum."""
 
 _CLOCK_MARGIN_MS: Final = 1_000
-"""Tolerance for the estimated cluster time of a pass.
+"""Tolerance for the estimated cluster time at which a mail passed.
 
-A pass does not end the wait of a record whose last attempt came more than this much later.
+If a record's last deferral came more than this long after the pass, it belongs to a later mail, which is still waiting.
 """
-_NOTHING_TO_NOTE: Final = frozenset(("new", "early", "waited", "known", "sender", "inherited", "authenticated"))
+_IGNORED_REASONS: Final = frozenset(("new", "early", "waited", "known", "sender", "inherited", "authenticated"))
 """Verdict reasons that need no follow-up: the check already updated the record, or such mail never waits."""
 
 
-class _Pass(NamedTuple):
+class _PassedMail(NamedTuple):
+    """A queued mail that passed without consulting its record, and the reason of its verdict."""
+
     mail: Mail
     reason: str
     at: float
     """When the mail passed, by `time.monotonic()`."""
 
 
-class _LookUp(NamedTuple):
+class _Lookup(NamedTuple):
+    """Everything needed to find and update the records of one passed mail."""
+
     request: CheckRequest
     at: float
+    """When the mail passed, by `time.monotonic()`."""
     desk_networks: list[str]
-    is_learnt: bool
+    """The networks in the help desk's entries for this sender. Earlier attempts may have come from any of them."""
+    should_learn: bool
+    """Whether to store the triplet as known."""
 
 
 class WaitEndings(Background):
@@ -100,14 +107,14 @@ class WaitEndings(Background):
         self._settings = settings
         self._lists = lists
         self._dns = dns
-        self._queue: deque[_Pass] = deque(maxlen=MAX_PASSES)
+        self._queue: deque[_PassedMail] = deque(maxlen=MAX_PASSES)
         self.is_idle = True
-        """Whether the thread is waiting for a pass to be queued."""
+        """Whether the thread is waiting for a mail to be queued."""
 
     def add(self, mail: Mail, verdict: Verdict) -> None:
         """Queue a mail if it passed without its record being consulted. Never blocks."""
-        if verdict.reason not in _NOTHING_TO_NOTE and verdict.action == PASS:
-            self._queue.append(_Pass(mail, verdict.reason, time.monotonic()))
+        if verdict.reason not in _IGNORED_REASONS and verdict.action == PASS:
+            self._queue.append(_PassedMail(mail, verdict.reason, time.monotonic()))
             if self.is_idle:
                 self.is_idle = False
                 self.wake()
@@ -115,97 +122,116 @@ class WaitEndings(Background):
     def add_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> None:
         """Call `add` for each mail of a batch."""
         for mail, verdict in zip(mails, verdicts, strict=True):
-            if verdict.reason not in _NOTHING_TO_NOTE:
+            if verdict.reason not in _IGNORED_REASONS:
                 self.add(mail, verdict)
 
     def _step(self) -> float:
         self.is_idle = not self._queue
-        if not self._queue:  # Check again: a pass may have been queued just before the flag was set.
+        if not self._queue:  # Check again: a mail may have been queued just before the flag was set.
             return UNTIL_WOKEN
         passes = [self._queue.popleft() for _ in range(min(STEP_PASSES, len(self._queue)))]
         try:
-            self._record(passes)
-        except CANNOT_DECIDE:
+            self._update_records(passes)
+        except CANNOT_DECIDE:  # Put the mails back for the retry.
             self._queue.extendleft(reversed(passes))
             raise
         return len(passes) / PASSES_PER_SECOND
 
-    def _record(self, passes: list[_Pass]) -> None:
+    def _update_records(self, passes: list[_PassedMail]) -> None:
+        """Look up the records of these mails in one read, and commit any updates that they need."""
         current = self._settings.fresh()
         if not current.replicate:
             return
-        look_ups = []
+        lookups = []
         for passed in passes:
             with suppress(Rejected):  # The policy server lets invalid mail pass.
-                look_ups.append(self._prepare(current, passed))
-        for command in self._host.query(NAME, partial(self._read_commands, look_ups)):
+                lookups.append(self._prepare_lookup(current, passed))
+        for command in self._host.query(NAME, partial(self._build_commands, lookups)):
             self._host.propose(NAME, command)
 
-    def _prepare(self, current: SettingsRevision, passed: _Pass) -> _LookUp:
-        """Build the lookup for a pass, and decide whether its triplet should be learned.
+    def _prepare_lookup(self, current: SettingsRevision, passed: _PassedMail) -> _Lookup:
+        """Build the lookup for a passed mail, and decide whether its triplet should be stored as known.
 
-        It is learned if a help desk entry allowed the mail and the client is credible: SPF confirms its pool, it is in
-        one of the entry's networks, or its name is not suspicious. None of this needs the tables, so it stays off the
-        tick thread.
+        That requires a help desk entry that allowed the mail, and a credible client. A client is credible if SPF
+        confirms that it is one of the sender's mail servers, if it is in one of the entry's networks, or if its name is
+        not suspicious. None of this needs the tables, so it stays off the tick thread.
         """
         mail = passed.mail
         make_request = partial(CheckRequest, self._host.id, self._node, current, mail, None)
-        # Most of this mail had no SPF lookup. Assuming that it belongs to its sender's pool is harmless, because
-        # marking a wait as ended changes no verdict.
+        # Most exempt mail had no SPF lookup. To find attempts from the sender's other hosts, assume that the client is
+        # in the SPF pool of the sender's domain. That is harmless, because marking a wait as ended changes no verdict.
         request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
         desk_entries = self._lists.index().desk_entries
         networks = desk_entries.networks(request.sender)
         if networks and passed.reason == ALLOWED:
             pool = self._confirmed_pool(current, mail)
-            if (
+            is_credible = (
                 pool
                 or desk_entries.has_client(request.sender, mail.client)
                 or not suspicion(mail.client_name, mail.client)
-            ):
-                return _LookUp(make_request(Findings(pool=pool)), passed.at, networks, True)
-        return _LookUp(request, passed.at, networks, False)
+            )
+            if is_credible:
+                # A known triplet does change verdicts, so it gets the confirmed pool instead of the assumed one.
+                return _Lookup(make_request(Findings(pool=pool)), passed.at, networks, should_learn=True)
+        return _Lookup(request, passed.at, networks, should_learn=False)
 
     def _confirmed_pool(self, current: SettingsRevision, mail: Mail) -> str:
+        """Return the sender's domain if SPF lists the client as one of its mail servers, or else an empty string."""
         if self._dns is None or (question := self._dns.question_after_deferral(current.settings, mail)) is None:
             return ""
         return spf_pool(mail, self._dns.facts(question))
 
-    def _read_commands(self, look_ups: list[_LookUp], tables: ReadTables, now: int) -> list[Value]:
-        """Return the commands that bring the records up to date."""
+    def _build_commands(self, lookups: list[_Lookup], tables: ReadTables, now: int) -> list[Value]:
+        """Read the records of earlier attempts, and return the commands that bring them up to date."""
+        # The rows to merge, by command: triplet records, client records and aliases.
         rows: dict[str, list[Value]] = {"merge": [], "clients": [], "aliases": []}
-        for look_up in look_ups:
-            passed_at = now - int((time.monotonic() - look_up.at) * 1000)
-            for key in _keys_of_same_mail(look_up, tables):
-                record = read_record(tables, key)
-                if record is not None and now < record.expires and ends_with_deferral(record):
-                    if record.last <= passed_at + _CLOCK_MARGIN_MS:
-                        rows["merge"].append([key, 0, with_ended_wait(record, passed_at).pack()])
-            if look_up.is_learnt:
-                self._learn(look_up.request, tables, passed_at, rows)
-        return [[verb, its_rows] for verb, its_rows in rows.items() if its_rows]
+        for lookup in lookups:
+            passed_at = now - int((time.monotonic() - lookup.at) * 1000)
+            for key in _keys_of_earlier_attempts(lookup, tables):
+                record = _read_waiting_record(tables, key, now)
+                if record is not None and record.last <= passed_at + _CLOCK_MARGIN_MS:
+                    rows["merge"].append([key, 0, with_ended_wait(record, passed_at).pack()])
+            if lookup.should_learn:
+                self._add_learned_rows(lookup.request, tables, passed_at, rows)
+        return [[verb, command_rows] for verb, command_rows in rows.items() if command_rows]
 
-    def _learn(self, request: CheckRequest, tables: ReadTables, now: int, rows: dict[str, list[Value]]) -> None:
-        """Add to `rows` what the mail would have earned by waiting: its record, its aliases and a client pass."""
+    def _add_learned_rows(
+        self, request: CheckRequest, tables: ReadTables, now: int, rows: dict[str, list[Value]]
+    ) -> None:
+        """Add to `rows` what the greylist would have stored if the mail had passed after a normal wait.
+
+        That is a known triplet, its aliases, and a pass that counts toward auto-allowing the client.
+        """
         life = request.waits.life
         known = Record(now, now, now + life, True, ((self._node, 0, 1),), request.triplet)
         rows["merge"].append([request.key, 0, known.pack()])
         rows["aliases"] += [[alias, request.key] for alias in earned(request.aliases, passed=True)]
         # Only mail that was deferred and then retried counts toward auto-allowing its whole network.
-        record = read_record(tables, request.key)
-        if request.current.auto_allow and record is not None and now < record.expires and ends_with_deferral(record):
+        was_deferred = _read_waiting_record(tables, request.key, now) is not None
+        if request.current.auto_allow and was_deferred:
             if client := count_pass(read_client(tables, request.network), request.network, now, life):
                 rows["clients"].append([client_key(request.network), client._replace(sequence=now).pack()])
 
 
-def _keys_of_same_mail(look_up: _LookUp, tables: ReadTables) -> set[bytes]:
-    """Return the keys under which earlier attempts of a mail may be recorded."""
-    request = look_up.request
+def _read_waiting_record(tables: ReadTables, key: bytes, now: int) -> Record | None:
+    """Return the record with this key if it has not expired and its last attempt was deferred."""
+    record = read_record(tables, key)
+    return record if record is not None and now < record.expires and ends_with_deferral(record) else None
+
+
+def _keys_of_earlier_attempts(lookup: _Lookup, tables: ReadTables) -> set[bytes]:
+    """Return the keys under which earlier attempts of a mail may be recorded.
+
+    Besides the mail's own triplet, these cover former network prefix lengths, other hosts of its pool, other spellings
+    of its addresses, and the networks in the help desk's entries for its sender.
+    """
+    request = lookup.request
     keys = {request.key}
     for kind, alias in ALIAS.iter_unpack(request.aliases):
         if kind == FORMER:
             keys.add(alias)
         elif kind == ATTEMPT and (key := tables.get(ALIASES, alias)):
             keys.add(key)
-    for network in look_up.desk_networks:
+    for network in lookup.desk_networks:
         keys.add(key_of(pack_triplet(network.encode(), request.sender, request.recipient)))
     return keys
