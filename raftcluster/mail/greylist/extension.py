@@ -43,7 +43,7 @@ GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
 NEW_SENDERS_PASS: Final = f"if one of the two hosts fails, the other lets every new sender pass ({GREYLIST_ALONE})"
 _USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
 """Verdicts whose counters are exported even while 0, because `rate()` misses a new series' first increment."""
-_ERRORS_OF_WORKERS: Final = (
+_WORKER_ERRORS: Final = (
     errors.Unavailable,
     errors.OutcomeUnknown,
     errors.NotRunning,
@@ -54,7 +54,7 @@ _ERRORS_OF_WORKERS: Final = (
     errors.Removed,
     errors.Excluded,
 )
-_REASONS_OF_WORKERS: Final = frozenset(["authenticated", *(error.code for error in _ERRORS_OF_WORKERS)])
+_WORKER_REASONS: Final = frozenset(["authenticated", *(error.code for error in _WORKER_ERRORS)])
 """The verdict reasons that workers may report.
 
 Any other reason counts as `unavailable`, because each distinct reason creates a metric series.
@@ -163,7 +163,7 @@ class GreylistExtension(Extension, Rewindable):
             raise invalid("since", since, "give seconds since the epoch")
         if self._requests.admit():
             for action, reason, is_degraded, count in counts:
-                known = reason if reason in _REASONS_OF_WORKERS else Unavailable.code
+                known = reason if reason in _WORKER_REASONS else Unavailable.code
                 self.activity.add_undecided(action, known, is_degraded, count, is_before_start=since < self._started_at)
 
     def warnings(self) -> Sequence[str]:

@@ -371,7 +371,7 @@ def test_the_size_of_blocks_changes_nothing(site: Successor, name: str, monkeypa
     whole = site.move(name, dry_run=True)
     monkeypatch.setattr(sources, "BLOCK_BYTES", 7)
     monkeypatch.setattr(spool, "_PART_BYTES", 100)
-    monkeypatch.setattr(sql_dump, "_AHEAD", 600)
+    monkeypatch.setattr(sql_dump, "_LOOKAHEAD", 600)
     assert site.move(name, dry_run=True) == whole
 
 
@@ -402,7 +402,7 @@ def test_memory_does_not_hold_all_rows(
     site: Successor, predecessor: str, head: bytes, row: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """150 bytes a row are 150 MB for a million."""
-    for module, name in ((sources, "BLOCK_BYTES"), (spool, "_PART_BYTES"), (sql_dump, "_AHEAD")):
+    for module, name in ((sources, "BLOCK_BYTES"), (spool, "_PART_BYTES"), (sql_dump, "_LOOKAHEAD")):
         monkeypatch.setattr(module, name, 512)
     config = None if predecessor == "csv" else site.file("config", "")
 

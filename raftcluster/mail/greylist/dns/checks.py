@@ -105,7 +105,7 @@ class DnsChecks:
         zones = settings.dnsbl_zones() if dnsbl else []
         if not (domain and nameservers.may_ask_for(domain) if spf else zones):
             return None
-        client = _client_to_ask_about(nameservers, mail.client)
+        client = _queryable_client(nameservers, mail.client)
         return None if client is None else DnsQuestion(client, domain and f"{local}@{domain}", cut(mail.helo), zones)
 
 
@@ -120,7 +120,7 @@ def _findings_after_pass(
     settings = current.settings
     mail = Mail(client, name, "", "", None)
     facts = DnsFacts(spf)
-    if not nameservers.addresses and _client_to_ask_about(nameservers, client) is None:
+    if not nameservers.addresses and _queryable_client(nameservers, client) is None:
         return NO_FINDINGS
     if settings.dnsbl or is_exempt(settings, mail, facts):
         return _SPF_OPEN
@@ -136,7 +136,7 @@ def _in_pool(pool: str) -> Findings:
 
 
 @lru_cache(maxsize=4_096)
-def _client_to_ask_about(nameservers: Nameservers, client: str) -> ClientAddress | None:
+def _queryable_client(nameservers: Nameservers, client: str) -> ClientAddress | None:
     address = client_address(client)
     return address if nameservers.may_ask_about(address) else None
 

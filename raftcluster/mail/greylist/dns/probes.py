@@ -37,7 +37,7 @@ class Probes:
         self.resolver = CachingResolver(nameservers, self.test_servers)
         self.silence = ""
         """The alarm text while no name server works, and an empty string otherwise."""
-        self._is_in_doubt = False
+        self._needs_test = False
         self._testing: asyncio.Task[None] | None = None
         # The problem that each zone's last test found, or an empty string.
         self._zones: dict[str, str] = {}
@@ -58,15 +58,15 @@ class Probes:
 
     def test_servers(self) -> None:
         """Schedule a test of the name servers, which repeats as long as the first configured server is failing."""
-        self._is_in_doubt = True
+        self._needs_test = True
         if self._testing is None or self._testing.done():
             self._testing = asyncio.create_task(self._test_servers())
 
     async def _test_servers(self) -> None:
-        while self._is_in_doubt or self.silence or self._is_first_failing():
-            self._is_in_doubt = False
+        while self._needs_test or self.silence or self._is_first_failing():
+            self._needs_test = False
             servers = self.resolver.nameservers.servers()
-            works = await asyncio.gather(*map(_works, servers))
+            works = await asyncio.gather(*map(_is_responsive, servers))
             failing = [server for server, is_working in zip(servers, works, strict=True) if not is_working]
             names = ", ".join(f"{host} port {port}" for host, port in failing)
             problem = f"these name servers do not answer, or too late: {names}"
@@ -113,7 +113,7 @@ class Probes:
         return None
 
 
-async def _works(server: Server) -> bool:
+async def _is_responsive(server: Server) -> bool:
     """Return True if the server answers a query for a nonexistent name within a check's DNS timeout.
 
     The name is random, so that no cache has it, and it cannot be registered.

@@ -126,10 +126,10 @@ class CachingResolver:
             return answer._replace(lifetime=min(answer.lifetime, DNS_QUERY_SECONDS))
         return answer
 
-    async def _ask_servers(self, name: str, kind: str, patience: float | None) -> _Outcome:
+    async def _ask_servers(self, name: str, kind: str, hedge_delay: float | None) -> _Outcome:
         """Query the servers in order until one answers.
 
-        The next server is queried when the previous one fails, or after `patience` seconds unless that is None.
+        The next server is queried when the previous one fails, or after `hedge_delay` seconds unless that is None.
         """
         try:
             question = to_question(os.urandom(2), name, kind)
@@ -141,14 +141,14 @@ class CachingResolver:
         if len(servers) == 1:
             outcome: _Outcome = (servers[0], await exchange(servers[0], question, DNS_QUERY_SECONDS))
         else:
-            outcome = await _first_answer(servers, question, patience)
+            outcome = await _first_answer(servers, question, hedge_delay)
         server, answer = outcome
         if answer is None or server != servers[0]:
             self._on_failure()
         return outcome
 
 
-async def _first_answer(servers: list[Server], question: bytes, patience: float | None) -> _Outcome:
+async def _first_answer(servers: list[Server], question: bytes, hedge_delay: float | None) -> _Outcome:
     unasked = servers[::-1]
     attempts: dict[asyncio.Task[DnsAnswer | None], Server] = {}
     try:
@@ -156,7 +156,7 @@ async def _first_answer(servers: list[Server], question: bytes, patience: float 
             if unasked:
                 server = unasked.pop()
                 attempts[asyncio.create_task(exchange(server, question, DNS_QUERY_SECONDS))] = server
-            pause = patience if unasked else None
+            pause = hedge_delay if unasked else None
             done, _ = await asyncio.wait(attempts, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             for attempt in done:
                 server = attempts.pop(attempt)

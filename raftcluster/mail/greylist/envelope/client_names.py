@@ -41,7 +41,7 @@ _CUSTOMER: Final = _words(
 )
 _RENTED: Final = _words("static vps vmi? vds vserver compute cloudapp instance droplet dedicated googleusercontent")
 _MAIL: Final = re.compile(r"mail|smtp|outbound|outgoing|relay|(?<![a-z])(?:mta|mx|m?out(?![a-z]))|mta(?![a-z])")
-_MAIL_FIRM: Final = re.compile(r"mail|smtp|^[^.]*mx\.")
+_MAIL_COMPANY: Final = re.compile(r"mail|smtp|^[^.]*mx\.")
 _SERIAL: Final = re.compile(r"(?<!ptr)(?<![0-9])[0-9]{4}|(?=[a-f]*[0-9])[0-9a-f]{8}|[0-9]+[-._][0-9]+[-._][0-9]+")
 
 
@@ -96,14 +96,14 @@ def load_suffixes() -> None:
 @lru_cache(maxsize=_RECENT_NAMES)
 def _is_generated(name: str | None) -> bool | None:
     """Return whether a name is generic, or None if that depends on whether it contains the client's address."""
-    host, organisation = _split_name(name)
+    host, organization = _split_name(name)
     if _ACCESS.search(host):
         return True
     if not host or _MAIL.search(host):
         return False
     if _CUSTOMER.search(host):
         return True
-    if _MAIL_FIRM.search(organisation) or (not _DIGIT.search(host) and "-" not in host):
+    if _MAIL_COMPANY.search(organization) or (not _DIGIT.search(host) and "-" not in host):
         return False
     return True if _SERIAL.search(host) else None
 
@@ -114,10 +114,10 @@ def _split_name(name: str | None) -> tuple[str, str]:
     name = (name or "").lower().rstrip(".")
     if not _NAME.fullmatch(name):
         return "", ""
-    organisation = _suffixes().privatesuffix(name) or ""
-    if not organisation or (organisation == name and _is_below_private_suffix(name)):
-        return name, organisation  # The list includes domains under which clouds name their customers' hosts.
-    return name.removesuffix(organisation), organisation
+    organization = _suffixes().privatesuffix(name) or ""
+    if not organization or (organization == name and _is_below_private_suffix(name)):
+        return name, organization  # The list includes domains under which clouds name their customers' hosts.
+    return name.removesuffix(organization), organization
 
 
 def _has_address(host: str, client: str) -> bool:

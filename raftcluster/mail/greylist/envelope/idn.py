@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final
 
 _LABEL_CHARACTERS: Final = 63
-_FOREIGN_CHARACTERS: Final = 63
+_MAX_NON_ASCII_CHARACTERS: Final = 63
 """Maximum number of non-ASCII characters in a domain that gets encoded. Punycode takes quadratic time."""
 _DOMAIN_CHARACTERS: Final = 255
 
@@ -35,7 +35,7 @@ def _encoded(domain: str) -> str:
         return domain.lower()
     lower = "".join(map(str.lower, compatible))  # Lowercase per character, to avoid the Greek final sigma.
     normal = unicodedata.normalize("NFC", lower).replace("\N{IDEOGRAPHIC FULL STOP}", ".")
-    if len(normal) - len(normal.encode("ascii", "ignore")) > _FOREIGN_CHARACTERS:
+    if len(normal) - len(normal.encode("ascii", "ignore")) > _MAX_NON_ASCII_CHARACTERS:
         return domain.lower()
     return ".".join(
         label if label.isascii() or len(label) > _LABEL_CHARACTERS else f"xn--{label.encode('punycode').decode()}"

@@ -76,7 +76,7 @@ class Explainer:
             explanation = outcome
 
         # The verdict is final here. The rest only describes it.
-        facts = dry_run.facts[-1] if dry_run.facts else self._facts_behind(settings, mail, explanation)
+        facts = dry_run.facts[-1] if dry_run.facts else self._look_up_facts(settings, mail, explanation)
         if (entry := ruling.entry) is not None:
             explanation["text"] += f" (entry: {entry.effect} {entry.kind} {entry.pattern})"
         remark = dry_run.objection()
@@ -102,7 +102,7 @@ class Explainer:
             time.sleep(_POLL_SECONDS)
         return True
 
-    def _facts_behind(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
+    def _look_up_facts(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
         """Look up the DNS facts for a deferred mail if the dry run made no lookup, e.g. because SPF was cached."""
         if self.dns is None or not explanation["seconds_left"]:
             return DnsFacts()

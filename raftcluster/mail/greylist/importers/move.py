@@ -34,7 +34,7 @@ from raftcluster.mail.postfix.moving_in import move_lines
 
 _MOVE_SHARE: Final = 0.4
 """Fraction of the time that the migration's commands may use, so that most checks are not delayed."""
-_LONGEST_REST_SECONDS: Final = 0.15
+_MAX_PAUSE_SECONDS: Final = 0.15
 """Maximum pause between two commands.
 
 A command that is slow enough to reach this limit spent most of its time waiting for the network or the disk.
@@ -157,11 +157,11 @@ def _file_errors() -> Iterator[None]:
         raise Refusal(f"{place}: {error.strerror or error}", subject=place, remedy=remedy) from error
 
 
-def _put_and_rest(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
+def _put_throttled(put: Callable[..., list[int]], *arguments: Value) -> list[int]:
     """Call `put`, then pause so that the nodes have time for their checks."""
     start = time.monotonic()
     counts = put(*arguments)
-    time.sleep(rest_after(time.monotonic() - start, _MOVE_SHARE, _LONGEST_REST_SECONDS))
+    time.sleep(rest_after(time.monotonic() - start, _MOVE_SHARE, _MAX_PAUSE_SECONDS))
     return counts
 
 
@@ -219,10 +219,10 @@ class _Move:
         why = [description, self._origin["author"], self._origin["reason"]]
         # Neighboring keys share pages of the table, and neighboring times share rows of the expiry index.
         records = (each.rows(lambda row: HEAD.unpack_from(row)[2]) for each in (rows.triplets, rows.inherited))
-        forgotten = put_all(chain.from_iterable(records), partial(_put_and_rest, api.put), why)["forgotten"]
+        forgotten = put_all(chain.from_iterable(records), partial(_put_throttled, api.put), why)["forgotten"]
         clients = rows.clients.rows()
         while batch := [list(each) for each in islice(clients, BATCH_ROWS)]:
-            forgotten += _put_and_rest(api.put_clients, batch)[2]
+            forgotten += _put_throttled(api.put_clients, batch)[2]
         return forgotten
 
     def take_lists(self) -> list[dict[str, Value]]:

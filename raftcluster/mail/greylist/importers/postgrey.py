@@ -38,7 +38,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     for path in paths:
         for key, value in berkeley_db.from_dump(_dump(path, found), found.skip_row):
             try:
-                _take(key, value, found)
+                _add_row(key, value, found)
             except ROW_ERRORS as error:
                 found.skip_row(key, error)
     near = [each if is_dir(each) else each.parent for each in ([config] if config else []) + paths]
@@ -77,14 +77,14 @@ def _dump(path: Path, found: Inventory) -> Iterator[str]:
         yield from text_lines(file, path)
 
 
-def _take(key: bytes, value: bytes, found: Inventory) -> None:
+def _add_row(key: bytes, value: bytes, found: Inventory) -> None:
     numbers = _VALUE.fullmatch(value)
     if numbers is None:
         raise ValueError("its value is not two numbers")
     first = int(numbers[1])
     last = int(numbers[2])
     if first < _PASSES_MAX and b"@" not in key:
-        _take_client(key, first, last, found)
+        _add_client(key, first, last, found)
         return
     seen = (first, last, last - first >= found.setting("delay"))
     if triplet := _TRIPLET.fullmatch(key):
@@ -97,7 +97,7 @@ def _take(key: bytes, value: bytes, found: Inventory) -> None:
         raise ValueError("it is not network/sender/recipient")
 
 
-def _take_client(key: bytes, passes: int, last: int, found: Inventory) -> None:
+def _add_client(key: bytes, passes: int, last: int, found: Inventory) -> None:
     is_exempt = 0 < found.setting("auto_allow") <= passes
     if not _HASH.fullmatch(key):
         found.clients.append((key.decode(), passes, is_exempt, last))

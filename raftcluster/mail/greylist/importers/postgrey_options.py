@@ -25,7 +25,7 @@ _VARIABLES: Final = {
     "POSTGREY_PORT": "inet",
     "POSTGREY_SOCKET": "unix",
 }
-_OF_THE_PROCESS: Final = frozenset(
+_PROCESS_OPTIONS: Final = frozenset(
     "daemonize dbdir exim facility group inet listen-queue-size lookup-by-subnet pidfile quiet socketmode "
     "syslog-facility syslogfacility unix user verbose whitelist-clients whitelist-recipients".split()
 )
@@ -73,7 +73,7 @@ def translate(options: Options, found: Inventory) -> None:
                 found.settings |= _SETTINGS[name](value)
             except ValueError:
                 found.skip(f"--{name}={value}", "the value has no equivalent")
-        elif name not in _OF_THE_PROCESS and (name, value.upper()) != ("greylist-action", "DEFER_IF_PERMIT"):
+        elif name not in _PROCESS_OPTIONS and (name, value.upper()) != ("greylist-action", "DEFER_IF_PERMIT"):
             found.skip(f"--{name}={value}".rstrip("="), "there is no such setting")
 
 

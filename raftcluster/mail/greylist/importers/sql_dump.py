@@ -19,11 +19,11 @@ _END: Final = re.compile(r"\s*+(?:;|ON )")
 _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a"}
 _LINE: Final = re.compile(r"(\\\.)|(.*)\n")
 _UP_TO_END: Final = re.compile(r"(?=([^;]*))")
-_AHEAD: Final = 65_536
+_LOOKAHEAD: Final = 65_536
 """Minimum lookahead, in characters. A longer value or definition may be treated as malformed."""
 
 
-class _Place:
+class _Cursor:
     """A cursor over text that arrives in blocks of whole lines. Consumed text is discarded."""
 
     def __init__(self, blocks: Iterable[str]) -> None:
@@ -38,7 +38,7 @@ class _Place:
 
     def take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
         """Consume `pattern` and return the match, or return None if it does not match at the cursor."""
-        while len(self._text) - self._at < _AHEAD and self._read():
+        while len(self._text) - self._at < _LOOKAHEAD and self._read():
             pass
         if found := pattern.match(self._text, self._at):
             self._at = found.end()
@@ -72,42 +72,42 @@ class _Place:
 def rows(blocks: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield each row with the name of its table. Columns that the dump does not name are called "0", "1" and so on."""
     defined: dict[str, list[str]] = {}
-    place = _Place(blocks)
-    while statement := place.find(_STATEMENT):
+    cursor = _Cursor(blocks)
+    while statement := cursor.find(_STATEMENT):
         verb = statement[1].upper()
         table = statement[2].rpartition(".")[2].strip('`"')
-        start = place.offset - len(statement[0])
+        start = cursor.offset - len(statement[0])
         if verb.startswith("CREATE"):
-            defined[table] = _DEFINITION.findall(place.expect(_UP_TO_END)[1])
+            defined[table] = _DEFINITION.findall(cursor.expect(_UP_TO_END)[1])
             continue
         try:
-            head = place.expect(_COLUMNS)
+            head = cursor.expect(_COLUMNS)
             names = re.findall(r"\w+", head[1]) if head[1] else defined.get(table)
-            rows = _copied(place) if verb == "COPY" else _inserted(place, "`" in statement[2])
+            rows = _copied(cursor) if verb == "COPY" else _inserted(cursor, "`" in statement[2])
             for values in rows:
                 yield table, dict(zip(names or map(str, range(len(values))), values, strict=False))
         except ValueError:
             skip(f"the rest of {verb} {table} at character {start}", "the statement is cut or malformed")
 
 
-def _copied(place: _Place) -> Iterator[list[str]]:
-    while not (line := place.expect(_LINE))[1]:
+def _copied(cursor: _Cursor) -> Iterator[list[str]]:
+    while not (line := cursor.expect(_LINE))[1]:
         yield [_unescaped(cell) for cell in line[2].split("\t")]
 
 
-def _inserted(place: _Place, is_mysql: bool) -> Iterator[list[str]]:
+def _inserted(cursor: _Cursor, is_mysql: bool) -> Iterator[list[str]]:
     """Yield the rows after VALUES. Backslash is an escape character only in MySQL."""
     pattern = _MYSQL_VALUE if is_mysql else _STANDARD_VALUE
-    while place.take(_ROW):
+    while cursor.take(_ROW):
         values = []
         separator = ","
         while separator == ",":
-            quoted, bare, separator = place.expect(pattern).groups()
+            quoted, bare, separator = cursor.expect(pattern).groups()
             values.append(bare or (_unescaped(quoted) if is_mysql and "\\" in quoted else quoted.replace("''", "'")))
-            if len(values) > _AHEAD:
-                raise ValueError(place.offset)
+            if len(values) > _LOOKAHEAD:
+                raise ValueError(cursor.offset)
         yield values
-    place.expect(_END)
+    cursor.expect(_END)
 
 
 def _unescaped(text: str) -> str:

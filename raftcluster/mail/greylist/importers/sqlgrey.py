@@ -60,9 +60,9 @@ def read(sources: list[str], config: Path | None) -> Inventory:
         for table, row in _rows(Path(source), found):
             try:
                 if table.startswith("opt"):
-                    _take_choice(table, row, options.get("optmethod", "none"), found)
+                    _add_opt_entry(table, row, options.get("optmethod", "none"), found)
                 else:
-                    _take(table, row, found)
+                    _add_row(table, row, found)
             except ROW_ERRORS as error:
                 found.skip_row(f"{table} {' '.join(row.values())}", error)
     if found.inherited:
@@ -134,7 +134,7 @@ def _sqlite_rows(path: Path) -> Iterator[tuple[str, dict[str, str]]]:
         raise Rejected(f"{path}: {error}", subject=str(path), remedy=_REMEDY) from error
 
 
-def _take(table: str, row: dict[str, str], found: Inventory) -> None:
+def _add_row(table: str, row: dict[str, str], found: Inventory) -> None:
     client = to_client(row["src"])
     domain = _raw(row["sender_domain"])
     if table == "connect":
@@ -148,7 +148,7 @@ def _take(table: str, row: dict[str, str], found: Inventory) -> None:
     found.inherited.append((key, (last, last, True)))
 
 
-def _take_choice(table: str, row: dict[str, str], method: str, found: Inventory) -> None:
+def _add_opt_entry(table: str, row: dict[str, str], method: str, found: Inventory) -> None:
     choice, _, column = table.partition("_")
     if method not in ("optin", "optout") or (column == "domain" and choice != method):
         raise ValueError(f"sqlgrey ignores it with optmethod = {method}; --config names its configuration")

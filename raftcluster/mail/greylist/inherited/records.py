@@ -104,12 +104,12 @@ class InheritedRecords:
         self._call_soon = call_soon
         # Cluster time of the last lookup, used to tell which schemes have ended.
         self._now = 0
-        self._forget_waiting()
-        forks.on_fork(self, InheritedRecords._forget_waiting)
+        self._reset_queue()
+        forks.on_fork(self, InheritedRecords._reset_queue)
 
-    def _forget_waiting(self) -> None:
+    def _reset_queue(self) -> None:
         self._waiting: deque[_LookUp] = deque()
-        self._is_due = False
+        self._is_scheduled = False
 
     def keys(self, settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings]) -> list[Sequence[bytes]]:
         """Return the keys to look up for each mail, under the schemes that have not ended."""
@@ -133,9 +133,9 @@ class InheritedRecords:
 
     def _schedule(self) -> None:
         """Schedule the next lookups. If the node has stopped, they all run immediately and find nothing."""
-        if self._is_due or not self._waiting:
+        if self._is_scheduled or not self._waiting:
             return
-        self._is_due = True
+        self._is_scheduled = True
         try:
             self._call_soon(partial(self._look_up, INHERITED_LOOK_UPS))
         except RaftclusterError:
@@ -162,7 +162,7 @@ class InheritedRecords:
                 look_up.on_adopted(look_up.adopted)
             except Exception:
                 log.exception("a check failed")
-        self._is_due = False
+        self._is_scheduled = False
         self._schedule()
 
     def _adopt(self, look_up: _LookUp, ats: list[int]) -> None:

@@ -20,12 +20,12 @@ LIST_EXPRESSION_STEPS: Final = 1_000
 
 
 _ANY: Final = "?"
-_ENDING_SIGNS: Final = 10
+_SUFFIX_LENGTH: Final = 10
 """Number of trailing characters that the suffix prefilter compares.
 
 More would rule out few additional strings, and compile more slowly.
 """
-_UNKNOWN: Final = "\0" * _ENDING_SIGNS
+_UNKNOWN: Final = "\0" * _SUFFIX_LENGTH
 """Padding that stands for the unknown beginning of a string."""
 _AUTOMATON_STEPS: Final = 50 * LIST_EXPRESSION_STEPS  # Fits RE2's budget of 8 MiB for one automaton.
 _LEAST_STEPS: Final = 50
@@ -211,7 +211,7 @@ def _compile(group: _Group) -> list[_Automaton]:
     except re2.error:
         halves = (patterns[::2], patterns[1::2]) if len(patterns) > 1 else ()
         return [each for half in halves for each in _compile({pattern: group[pattern] for pattern in half})]
-    endings = sorted({required_ending(pattern)[-_ENDING_SIGNS:] for pattern in patterns})
+    endings = sorted({required_ending(pattern)[-_SUFFIX_LENGTH:] for pattern in patterns})
     if not endings[0]:  # One expression allows any ending, so the others need not be compiled.
         del endings[1:]
     backwards = ("".join("." if sign == _ANY else rf"[{sign}\0]" for sign in reversed(each)) for each in endings)

@@ -175,16 +175,16 @@ class ListIndex:
         self.blocks = networks.blocks
         """Prefilter for IPv4 clients: no entry matches if the byte at `address >> BLOCK_SHIFT` is 0 or missing."""
         self._client = networks.find
-        self._names = _Texts(keyed, sets, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
+        self._names = _TextMatcher(keyed, sets, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
         self._name = self._names.find_name
-        self._senders = _Texts(keyed, sets, "rule", rules.SENDER, rules.SENDER_DOMAIN)
+        self._senders = _TextMatcher(keyed, sets, "rule", rules.SENDER, rules.SENDER_DOMAIN)
         self.desk_entries = DeskEntries(alive)
         self.has_senders = not self._senders.is_empty
-        self._recipients = _Texts(keyed, sets, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
-        self._opts = _Texts(keyed, sets, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
+        self._recipients = _TextMatcher(keyed, sets, "rule", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
+        self._opts = _TextMatcher(keyed, sets, "opt", rules.RECIPIENT, rules.RECIPIENT_DOMAIN, delimiters)
         # Negative cache: names of recent clients that match no entry, by address. Clients recur, and most are unlisted.
-        self._plain_clients: dict[str, str | None] = {}
-        self._plain_recipients: set[bytes] = set()
+        self._unlisted_clients: dict[str, str | None] = {}
+        self._unlisted_recipients: set[bytes] = set()
 
     def rule(self, query: tuple[str, str | None, bytes, bytes], opted_in_only: bool) -> Ruling:
         """Look up a mail, which is given as the fields of a `ListQuery`.
@@ -196,24 +196,24 @@ class ListIndex:
         of_client = None
         of_name = None
         of_recipient = None
-        if recipient not in self._plain_recipients:
+        if recipient not in self._unlisted_recipients:
             opted = self._opts.find_address(recipient)
             of_recipient = self._recipients.find_address(recipient)
             if not (opted or of_recipient):
-                if len(self._plain_recipients) >= LIST_LOOKUPS:
-                    self._plain_recipients.clear()
-                self._plain_recipients.add(recipient)
+                if len(self._unlisted_recipients) >= LIST_LOOKUPS:
+                    self._unlisted_recipients.clear()
+                self._unlisted_recipients.add(recipient)
         if opted is not None and opted[0] == rules.OPT_OUT:
             return Ruling(OPTED_OUT, ListEntry(*opted))
         if opted is None and opted_in_only:
             return Ruling(NOT_OPTED_IN, None)
-        if self._plain_clients.get(client, 0) != name:
+        if self._unlisted_clients.get(client, 0) != name:
             of_client = self._client(client)
             of_name = self._name(name)
             if not (of_client or of_name):
-                if len(self._plain_clients) >= LIST_LOOKUPS:
-                    self._plain_clients.clear()
-                self._plain_clients[client] = name
+                if len(self._unlisted_clients) >= LIST_LOOKUPS:
+                    self._unlisted_clients.clear()
+                self._unlisted_clients[client] = name
         of_sender = self._senders.find_address(sender) or self.desk_entries.find(client, name, sender)
         first = of_client or of_name or of_sender or of_recipient
         if first is None:
@@ -314,7 +314,7 @@ class _Networks:
         return self._everybody
 
 
-class _Texts:
+class _TextMatcher:
     """Finds the most specific entry that matches a host name or a mail address."""
 
     def __init__(

@@ -131,12 +131,12 @@ class ListIndexer(Background):
         # Each change replaces the token `_applied`. The index is current while `_indexed` is the same object.
         self._applied = object()
         self._indexed = object()
-        self._least_revision = -1  # An index of an earlier revision is outdated.
+        self._min_revision = -1  # An index of an earlier revision is outdated.
         self._own_revision = -1  # This node's latest change whose call has returned.
         self._handover: _Handover | None = None
         self._retry_at = 0.0
         self._expiry_check_at: float | None = None
-        host.on_apply(NAME, lambda index: self._note_change())
+        host.on_apply(NAME, lambda index: self._mark_stale())
 
     # ---- For checks
 
@@ -147,7 +147,7 @@ class ListIndexer(Background):
             if self._is_outdated() and self._handover is None and self.due:  # More changes arrived meanwhile.
                 self.refresh()
         contents = self._contents
-        return contents.lookup if contents.revision >= self._least_revision else NOT_READY
+        return contents.lookup if contents.revision >= self._min_revision else NOT_READY
 
     @property
     def due(self) -> bool:
@@ -173,14 +173,14 @@ class ListIndexer(Background):
         return self._handover
 
     def _hand_over(self) -> None:
-        self._least_revision = max(self._least_revision, self._own_revision)
+        self._min_revision = max(self._min_revision, self._own_revision)
         seconds = OUTDATED_WAIT_SECONDS if self._is_outdated() else BRIEF_READ_SECONDS
         with self._lock:
             self._handover = self._handover or _Handover(time.monotonic() + seconds, Flag())
         self.wake()
 
     def _is_outdated(self) -> bool:
-        return self._contents.revision < self._least_revision
+        return self._contents.revision < self._min_revision
 
     # ---- For callers that may wait
 
@@ -198,7 +198,7 @@ class ListIndexer(Background):
 
     def note_own_change(self, revision: int, *, may_be_large: bool) -> None:
         """Make sure that the next check sees a change that this node has just committed."""
-        self._note_change()  # The result of a command may come before the notification.
+        self._mark_stale()  # The result of a command may come before the notification.
         if may_be_large or self._handover is not None or _is_large(self._contents.files):
             with suppress(*CANNOT_DECIDE):  # The change is committed regardless.
                 self._update(limits.CALL_SECONDS, is_brief=False, is_ahead=True)
@@ -208,7 +208,7 @@ class ListIndexer(Background):
         """Set the characters that start a recipient's extension, in addition to `+`."""
         if delimiters != self._delimiters:
             self._delimiters = delimiters
-            self._note_change()
+            self._mark_stale()
 
     def read_entries(self, deadline: float = limits.CALL_SECONDS) -> list[ListEntry]:
         """Return the individually added entries. Raises `Unavailable` if they cannot be read."""
@@ -226,7 +226,7 @@ class ListIndexer(Background):
 
     # ---- Building
 
-    def _note_change(self) -> None:
+    def _mark_stale(self) -> None:
         self._applied = object()
         self.speak = True
         self.wake()
@@ -274,11 +274,11 @@ class ListIndexer(Background):
             return self._contents, stored.reading.now
         entries = self.read_entries(deadline)
         if is_brief or self._is_tick_thread():
-            self._build(known, stored, entries, _refuse_many if is_brief else self._refuse_if_closed)
+            self._build(known, stored, entries, _abort_if_too_many if is_brief else self._abort_if_closed)
         else:
             with self._building:
                 if self._needs_build(stored):  # Another thread may have been faster.
-                    self._build(known, stored, entries, self._refuse_if_closed)
+                    self._build(known, stored, entries, self._abort_if_closed)
         return self._contents, stored.reading.now
 
     def _read_stored(self, known: Contents, is_brief: bool, tables: ReadTables, now: int) -> _Stored | None:
@@ -287,7 +287,7 @@ class ListIndexer(Background):
         if known.is_current(revision, reading, self._delimiters):
             return _Stored(revision, reading, {file: [] for file in known.files})
         if not self._is_outdated() and _is_far_behind(self._contents.revision, revision, tables, reading.now):
-            self._least_revision = revision
+            self._min_revision = revision
         files = file_tables.read_files(tables)
         if is_brief and _is_large(files):
             return None
@@ -317,12 +317,12 @@ class ListIndexer(Background):
             if self._needs_build(stored):
                 self._contents = Contents(stored.revision, entries, files, of_files, index, delimiters, is_guess)
 
-    def _refuse_if_closed(self, expressions: int) -> None:
+    def _abort_if_closed(self, expressions: int) -> None:
         if self._closed.is_set():
             raise Unavailable("the node stops", subject="greylist lists", remedy="ask another node")
 
 
-def _refuse_many(expressions: int) -> None:
+def _abort_if_too_many(expressions: int) -> None:
     if expressions > BRIEF_EXPRESSIONS:
         raise _TooMuchWork
 

@@ -133,7 +133,7 @@ class LocalDecisions(Background):
         self._lock = threading.RLock()  # Reentrant, because a signal handler may call in during a call.
         # Number of checks in `_jobs`. Guarded by `_lock`.
         self._queued_checks = 0
-        self._troubles = QuietLog(log)
+        self._warnings = QuietLog(log)
         # Only the background thread uses the following attributes.
         self._is_merging = False
         # Triplets that checks are waiting for. They are merged first.
@@ -215,7 +215,7 @@ class LocalDecisions(Background):
             try:
                 self.start()
             except RuntimeError as error:  # The system is out of threads. The next request retries.
-                self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
+                self._warnings.warning(f"the node cannot decide alone: {error}", "decide")
                 return False
             for job in jobs:
                 self._queued_checks += _checks_in(job)
@@ -280,7 +280,7 @@ class LocalDecisions(Background):
                 return
         except STORE_ERRORS as error:
             # The cluster decides without the node's record, which is merged later if it can be read.
-            self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
+            self._warnings.warning(f"what the node decided alone cannot be read: {error}", "read")
         job.on_merged(None)
 
     def _decide(self, jobs: list[CheckList]) -> int:
@@ -301,7 +301,7 @@ class LocalDecisions(Background):
                     self._recent_outcomes.popitem(last=False)
         # The last two errors come from a corrupt row in the cluster's tables.
         except (RaftclusterError, ValueError, cut_short) as error:
-            self._troubles.warning(f"the node cannot decide alone: {error}", "decide")
+            self._warnings.warning(f"the node cannot decide alone: {error}", "decide")
         finally:
             for job, answer in zip(jobs, answers, strict=True):
                 job.on_decided(answer)
@@ -432,7 +432,7 @@ class LocalDecisions(Background):
                 return
             batch = self._next_batch()
         except STORE_ERRORS as error:
-            self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
+            self._warnings.warning(f"what the node decided alone cannot be read: {error}", "read")
             self._resume_checks(self._awaited_merges, error)
             return
         if batch is not None:
@@ -469,7 +469,7 @@ class LocalDecisions(Background):
             try:
                 table.remove(rows)
             except STORE_ERRORS as failure:  # The rows will be merged again, which is idempotent.
-                self._troubles.warning(f"what was merged cannot be removed: {failure}", "remove")
+                self._warnings.warning(f"what was merged cannot be removed: {failure}", "remove")
             else:
                 if table is self._records and not table.keys:
                     log.info("what this node decided alone is merged")
@@ -490,7 +490,7 @@ class LocalDecisions(Background):
             for table in self._tables.values():
                 table.remove_expired(self._time.certain, most)
         except STORE_ERRORS as error:
-            self._troubles.warning(f"what the node decided alone cannot be read: {error}", "read")
+            self._warnings.warning(f"what the node decided alone cannot be read: {error}", "read")
 
 
 def _checks_in(job: CheckList | _MergeFirst) -> int:

@@ -106,7 +106,7 @@ class Records:
         look_at = to_count(look_at, "look_at")
         looked_at = 0
         while True:
-            looked_at += _rows_of_a_read(selection)
+            looked_at += _rows_per_read(selection)
             page = self.page(after=after, limit=limit - len(found), consistency=consistency, selection=selection)
             found += [record_file.shown(key, row) for key, row in page["rows"]]
             after = page["next"]
@@ -133,7 +133,7 @@ class Records:
             start = bytes.fromhex(after) + b"\0" if after else b""
         except ValueError:
             raise Rejected(f"{after!r:.40} is no place in the records", subject="after") from None
-        most = _rows_of_a_read(selection) if selection else min(HINTED_ROWS, max(limit, LOOK_ROWS))
+        most = _rows_per_read(selection) if selection else min(HINTED_ROWS, max(limit, LOOK_ROWS))
 
         def read(tables: ReadTables, now: int) -> dict[str, Value]:
             found: list[list[bytes]] = []
@@ -213,7 +213,7 @@ class Records:
         end = time.monotonic() + deadline
         call_deadline = min(deadline, limits.CALL_SECONDS)
         selections = {str(each): each for each in map(self._selected, _spellings(named))}
-        keys = [self._begin_to_forget(each, author, reason, call_deadline) for each in selections.values()]
+        keys = [self._propose_forget(each, author, reason, call_deadline) for each in selections.values()]
         waited_at = time.monotonic()
         totals = self._host.query(NAME, lambda tables, _: read_totals(tables))
         mail_at = -math.inf
@@ -242,7 +242,7 @@ class Records:
                 self._wait_for_peers(end - time.monotonic())
                 waited_at = time.monotonic()
 
-    def _begin_to_forget(self, selection: Selection, author: str, reason: str, deadline: float) -> bytes:
+    def _propose_forget(self, selection: Selection, author: str, reason: str, deadline: float) -> bytes:
         """Propose the `forget` command for a selection, and return the key of its tombstone."""
         for feature in FEATURES.needed_for("greylist selection", selection.named):
             self._enable_feature(feature)
@@ -364,13 +364,13 @@ def plan_round(sweeps: int, seconds: float, *, has_mail: bool) -> tuple[float, i
     more = min(2 * sweeps, SWEEPS_AT_ONCE)
     if not has_mail:
         return 0.0, more
-    rest = rest_after(seconds, SWEEP_SHARE)
+    pause = rest_after(seconds, SWEEP_SHARE)
     if seconds > ROUND_SECONDS:
-        return rest, max(1, sweeps // 2)
-    return rest, more
+        return pause, max(1, sweeps // 2)
+    return pause, more
 
 
-def _rows_of_a_read(selection: Selection | None) -> int:
+def _rows_per_read(selection: Selection | None) -> int:
     return HINTED_ROWS if selection is None or selection.hint else LOOK_ROWS
 
 

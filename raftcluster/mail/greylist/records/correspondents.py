@@ -123,11 +123,11 @@ class Correspondents:
 
     def _rows(self, mails: Outgoing, privacy: bool) -> list[Value]:
         record = Record(_LATEST, _LATEST, _LATEST, True, ((node_label(self._host.id), 0, 0),), b"")
-        answers = dict.fromkeys(_answer_to(sender, recipient) for sender, recipient in mails)
+        answers = dict.fromkeys(_reply_triplet(sender, recipient) for sender, recipient in mails)
         return [[key_of(each), 0, record.pack() + (b"" if privacy else each)] for each in answers if each]
 
 
-def _answer_to(sender: str | bytes, recipient: str | bytes) -> bytes:
+def _reply_triplet(sender: str | bytes, recipient: str | bytes) -> bytes:
     """Return the packed triplet of the reply to a mail, or empty bytes if no reply is expected."""
     if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
         return b""

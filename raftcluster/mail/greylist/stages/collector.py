@@ -59,12 +59,12 @@ class Collector:
         self._answering = answering
         self._watch = watch
         self._call_soon = call_soon
-        self._forget_collected()
-        forks.on_fork(self, Collector._forget_collected)
+        self._reset_queue()
+        forks.on_fork(self, Collector._reset_queue)
 
-    def _forget_collected(self) -> None:
+    def _reset_queue(self) -> None:
         self._collected: deque[_Single] = deque()
-        self._bell = Doorbell(self._ask_for_flush)
+        self._bell = Doorbell(self._schedule_flush)
 
     def submit(
         self, callback: OnVerdict, mail: Mail, source: str, deadline: float, current: SettingsRevision | None = None
@@ -93,14 +93,14 @@ class Collector:
             self._answering.note_error(error)
             raise
 
-    def _ask_for_flush(self) -> None:
+    def _schedule_flush(self) -> None:
         self._watch.add(self._flush, time.monotonic() + FLUSH_SECONDS)
         try:
             self._call_soon(self._flush)
         except CANNOT_DECIDE:
             self._flush()
         except RaftclusterError:
-            self._forget_collected()
+            self._reset_queue()
             raise
 
     def _flush(self) -> None:

@@ -38,7 +38,7 @@ class Pipeline:
         self._screen = screen
         self._packer = packer
         self._decider = decider
-        self._review = Review(dns, self._go_round, self.count_exempt, on_facts)
+        self._review = Review(dns, self._rerun, self.count_exempt, on_facts)
         self._exempt: Counter[str] = Counter()
         self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
 
@@ -86,7 +86,7 @@ class Pipeline:
         with self._lock:
             return dict(self._exempt)
 
-    def _go_round(self, batch: MailBatch) -> None:
+    def _rerun(self, batch: MailBatch) -> None:
         """Re-run a batch that stage 4 has sent back, starting from stage 2."""
         self._packer.pack(batch)
         self._decider.decide(batch, self._review.review)

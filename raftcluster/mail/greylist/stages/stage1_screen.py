@@ -139,7 +139,7 @@ class Rules:
         rule = self._rule_of_lists(mail, sender, recipient)
         if rule == LISTED:
             return LISTED
-        if rule == ALLOWED and self._dns is not None and self._rests_on_sender(mail, sender, recipient):
+        if rule == ALLOWED and self._dns is not None and self._is_allowed_by_sender_only(mail, sender, recipient):
             return _unless_dns_objects(mail, ALLOWED, self._dns.question_about_sender(self._settings, mail))
         if rule != SILENT:
             return exempt(rule)
@@ -169,7 +169,7 @@ class Rules:
             return PROVIDER
         return ""
 
-    def _rests_on_sender(self, mail: Mail, sender: bytes, recipient: bytes) -> bool:
+    def _is_allowed_by_sender_only(self, mail: Mail, sender: bytes, recipient: bytes) -> bool:
         """Return True if an allowed mail is exempt only because of its sender address, which any client can forge."""
         if not self.index.has_senders or mail.spf_pass or self._built_in_reason(mail, recipient):
             return False

@@ -75,7 +75,7 @@ class Review:
     def __init__(
         self,
         dns: DnsChecks | None,
-        go_round: Callable[[MailBatch], None],
+        rerun: Callable[[MailBatch], None],
         count_exempt: Callable[[Sequence[Verdict]], None],
         on_facts: OnFacts,
     ) -> None:
@@ -83,13 +83,13 @@ class Review:
 
         `rerun` sends a batch through stages 2 and 3 again. `on_facts` receives each DNS answer that a check uses.
         """
-        self._go_round = go_round
-        self._by_dns = None if dns is None else _DnsReview(dns, go_round, count_exempt, on_facts)
+        self._rerun = rerun
+        self._by_dns = None if dns is None else _DnsReview(dns, rerun, count_exempt, on_facts)
 
     def review(self, batch: MailBatch, outcomes: Sequence[Outcome]) -> None:
         """Pass final outcomes to the batch's `on_answers`, re-run outdated checks, and query DNS where it matters."""
         by_dns = self._by_dns
-        for_dns = [] if by_dns is None else _open_to_dns(batch, outcomes)
+        for_dns = [] if by_dns is None else _needing_dns(batch, outcomes)
         if not for_dns and Outdated not in map(type, outcomes):
             batch.on_answers(batch.places, cast("Sequence[Answer]", outcomes))
             return
@@ -105,10 +105,10 @@ class Review:
         if final:
             batch.on_answers(list(final), list(final.values()))
         for outcome, ats in outdated.items():
-            self._go_round(_renewed(batch.part(ats), outcome))
+            self._rerun(_with_new_settings(batch.part(ats), outcome))
         if by_dns is not None:
             for at in for_dns:
-                by_dns.review(_leave(batch, at), cast(Verdict, outcomes[at]))
+                by_dns.review(_detach(batch, at), cast(Verdict, outcomes[at]))
 
     def settle(
         self, exemption: ConditionalExemption, current: SettingsRevision, on_answer: OnAnswer, end: float
@@ -118,7 +118,7 @@ class Review:
         self._by_dns.settle(_Waiting(current, exemption.mail, NO_FINDINGS, on_answer, end), exemption)
 
 
-def _renewed(batch: MailBatch, outdated: Outdated) -> MailBatch:
+def _with_new_settings(batch: MailBatch, outdated: Outdated) -> MailBatch:
     """Return the batch for the next run, under the newer settings."""
     request_ids = batch.request_ids
     if outdated.is_id_used:
@@ -126,7 +126,7 @@ def _renewed(batch: MailBatch, outdated: Outdated) -> MailBatch:
     return batch.under(outdated.current, request_ids)
 
 
-def _open_to_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
+def _needing_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
     """Return the indexes of the verdicts that a DNS answer may change."""
     return [
         at
@@ -137,7 +137,7 @@ def _open_to_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
     ]
 
 
-def _leave(batch: MailBatch, at: int) -> _Waiting:
+def _detach(batch: MailBatch, at: int) -> _Waiting:
     """Take a mail out of its batch, and prepare it to be checked a second time."""
     place = batch.places[at]
     on_answers = batch.on_answers
@@ -152,12 +152,12 @@ class _DnsReview:
     def __init__(
         self,
         dns: DnsChecks,
-        go_round: Callable[[MailBatch], None],
+        rerun: Callable[[MailBatch], None],
         count_exempt: Callable[[Sequence[Verdict]], None],
         on_facts: OnFacts,
     ) -> None:
         self._dns = dns
-        self._go_round = go_round
+        self._rerun = rerun
         self._count_exempt = count_exempt
         self._on_facts = on_facts
         self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
@@ -167,9 +167,9 @@ class _DnsReview:
     def settle(self, waiting: _Waiting, exemption: ConditionalExemption) -> None:
         def on_facts(facts: DnsFacts) -> None:
             if objection(facts):
-                self._send_round(waiting)
+                self._queue_rerun(waiting)
             else:
-                self._let_pass(waiting, exemption.verdict)
+                self._answer_exempt(waiting, exemption.verdict)
 
         self._ask(waiting, exemption.question, on_facts)
 
@@ -190,7 +190,7 @@ class _DnsReview:
 
     def _review_correspondent(self, waiting: _Waiting, verdict: Verdict, facts: DnsFacts) -> None:
         if objection(facts):
-            self._send_round(waiting._replace(findings=waiting.findings._replace(must_wait=True)))
+            self._queue_rerun(waiting._replace(findings=waiting.findings._replace(must_wait=True)))
         else:
             waiting.on_answer(verdict)
 
@@ -215,7 +215,7 @@ class _DnsReview:
                 vouched = findings._replace(pool=facts.spf.domains[0], is_vouched=True)
                 self._repeat(waiting, vouched, lambda _: on_answer(exempt(SPF)))
             else:
-                self._let_pass(waiting, exempt(SPF))
+                self._answer_exempt(waiting, exempt(SPF))
         elif pool := _pool_of(waiting, facts):
             self._repeat(waiting, findings._replace(pool=pool), on_repeated)
         elif not findings.must_wait and current.has_aliases and may_be_correspondent(settings, mail, facts):
@@ -226,34 +226,34 @@ class _DnsReview:
     def _record_late_pool(self, waiting: _Waiting, deferral: Verdict, facts: DnsFacts) -> None:
         """Record a first attempt's pool when DNS answers after the verdict, so that the retry can still be matched."""
         if deferral.reason == "new" and (pool := _pool_of(waiting, facts)):
-            unhurried = waiting._replace(end=time.monotonic() + limits.CALL_SECONDS)
-            self._repeat(unhurried, waiting.findings._replace(pool=pool), lambda _: None)
+            with_new_deadline = waiting._replace(end=time.monotonic() + limits.CALL_SECONDS)
+            self._repeat(with_new_deadline, waiting.findings._replace(pool=pool), lambda _: None)
 
     def _ask(self, waiting: _Waiting, question: DnsQuestion, on_facts: OnFacts, on_late: OnFacts | None = None) -> None:
-        def note_and_go_on(facts: DnsFacts) -> None:
+        def report_and_continue(facts: DnsFacts) -> None:
             self._on_facts(facts)
             on_facts(facts)
 
-        self._dns.lookups.ask(question, seconds_until(waiting.end) * DNS_SHARE, note_and_go_on, on_late)
+        self._dns.lookups.ask(question, seconds_until(waiting.end) * DNS_SHARE, report_and_continue, on_late)
 
-    def _let_pass(self, waiting: _Waiting, verdict: Verdict) -> None:
+    def _answer_exempt(self, waiting: _Waiting, verdict: Verdict) -> None:
         self._count_exempt([verdict])
         waiting.on_answer(verdict)
 
     def _repeat(self, waiting: _Waiting, findings: Findings, on_answer: OnAnswer) -> None:
         """Check a deferred mail a second time."""
         self._dns.note_repetition(waiting.mail)
-        self._send_round(waiting._replace(findings=findings, on_answer=on_answer))
+        self._queue_rerun(waiting._replace(findings=findings, on_answer=on_answer))
 
-    def _send_round(self, waiting: _Waiting) -> None:
+    def _queue_rerun(self, waiting: _Waiting) -> None:
         """Re-run a mail, in one batch with the others that become ready at the same time."""
         with self._lock:
             self._ready.append(waiting)
             is_first = len(self._ready) == 1
         if is_first:
-            self._dns.lookups.call_soon(self._send_ready)
+            self._dns.lookups.call_soon(self._rerun_ready)
 
-    def _send_ready(self) -> None:
+    def _rerun_ready(self) -> None:
         with self._lock:
             ready = self._ready
             self._ready = []
@@ -264,9 +264,7 @@ class _DnsReview:
             mails = [each.mail for each in group]
             findings = [each.findings for each in group]
             on_answers = partial(_answer_each, group)
-            self._go_round(
-                MailBatch(current, range(len(group)), mails, findings, on_answers=on_answers, end=group[0].end)
-            )
+            self._rerun(MailBatch(current, range(len(group)), mails, findings, on_answers=on_answers, end=group[0].end))
 
 
 def _answer_each(group: Sequence[_Waiting], places: Sequence[int], answers: Sequence[Answer]) -> None:
