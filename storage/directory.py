@@ -420,7 +420,7 @@ def archive(path: str | os.PathLike[str]) -> Path:
 
 
 def neighbours(path: str | os.PathLike[str]) -> list[Path]:
-    """Return the `archive` folders of the other data directories next to `path`.
+    """Return the folders in which neighboring data directories keep the records of destroyed clusters (see `archive`).
 
     Folders that belong to another user, or that other users can write to, are skipped.
     """

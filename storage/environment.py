@@ -43,7 +43,7 @@ DATA: Final = "data.mdb"
 LOCK: Final = "lock.mdb"
 DRAFT_PREFIX: Final = "draft-"
 SPARE_PAGE_BYTES: Final = 1 * limits.MIB
-"""Size of the free pages that a transaction must leave in its file when the disk is nearly full.
+"""Minimum total size of the free pages left in the file after a transaction on a nearly full disk.
 
 This margin accounts for recently freed pages, which LMDB cannot reuse yet.
 """

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 MAX_KEYS: Final = 32_000_000
 """Capacity of the largest filter, which takes 32 MiB."""
 MAX_ROWS: Final = 28_000_000
-"""Maximum number of rows in a table that gets a filter. With more, a new filter would soon be full again."""
+"""Maximum number of rows for a table to get a Bloom filter. For a larger table, a new filter would soon be full."""
 BITS_PER_KEY: Final = 8
 SLICE_SECONDS: Final = 0.005
-"""Time budget for one slice, that is, for one step of reading a table's keys into a filter."""
+"""Time budget for each step (slice) of reading a table's keys into a Bloom filter."""
 PART_KEYS: Final = 512
 """Number of keys that a slice reads between checks of the clock."""
 

@@ -1,4 +1,4 @@
-"""Preserves the records that a host's former cluster kept about its files, such as the envelopes of held mail.
+"""Preserves a former cluster's records of this host's files, such as the envelopes of held mail.
 
 A host that rejoins another cluster keeps its files, but that cluster may have no record of the latest ones. `rejoin`
 therefore saves the rows of each `RecordedFiles.table` alongside the old data, in a format that can be read without the

@@ -88,7 +88,7 @@ class StoredLog:
         return self.end.sequence - 1
 
     def check(self, frames: int = 0) -> None:
-        """Raise `StorageFailed` if the log is damaged, or has fewer than `frames` frames, the last known count."""
+        """Raise `StorageFailed` if the log is damaged, or has fewer than the `frames` frames it was known to have."""
         if self.damage:
             raise disk.corrupt(self.path, self.damage)
         if self.frames < frames:

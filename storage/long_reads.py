@@ -49,7 +49,7 @@ class _Shortage(NamedTuple):
     """
 
     grown_bytes: int
-    """How much the file grew during that read. The shortage lasts while less space than this is available."""
+    """How much the file grew during the aborted read. The shortage lasts while less space than this is available."""
     safe_commits: int
     """Number of commits for which a later read may stay open: half as many as occurred during the aborted read."""
 
@@ -174,7 +174,7 @@ class LongReads:
             return [read for read in self._reads if read.is_open and read.view.env is env]
 
     def _end_harmful_reads(self, env: Environment) -> None:
-        """Abort the reads that meet one of the conditions in the module docstring."""
+        """Abort the reads that make the file grow too much. The module docstring lists the conditions."""
         for read in self._open_reads(env):
             usage = env.usage()
             room = env.room_to_grow()

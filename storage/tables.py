@@ -112,7 +112,7 @@ def _write_chunks(env: Environment, chunks: Iterator[Chunk]) -> Handles:
 
 
 def read_checkpoint(path: Path) -> tuple[bytes | None, int]:
-    """Read the anchor and the `LmdbTableStore.log` value from tables that are not open.
+    """Return the last checkpoint's anchor and the recorded number of log frames, from tables that are not open.
 
     Raises the same errors as `peek`.
     """
@@ -463,7 +463,7 @@ class LmdbTableStore:
             return bool(transaction.stat(self._state.handles[table])["entries"] >= self._bounds.large_rows)
 
     def _sweep_next(self, now: float) -> None:
-        """Sweep a slice of the first table whose runs are due."""
+        """Move the next slice of keys from the runs into the first table that is due for a sweep."""
         for table, generations in self._state.generations.items():
             is_idle = now - self._last_burst_at.get(table, self._opened_at) > IDLE_SECONDS
             if is_idle or runs.is_due(generations):

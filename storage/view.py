@@ -26,7 +26,7 @@ INDEX: Final = b"index"
 ANCHOR: Final = b"anchor"
 
 PAGING_ROWS: Final = 100
-"""Minimum row limit at which an open-ended scan of a large table is treated as one page of a longer read."""
+"""Minimum `limit` for an open-ended scan of a large table to be treated as one page of a longer read."""
 PAGING_TABLE_ROWS: Final = 100_000
 """Minimum number of rows in a table for its scans to be treated as pages of a longer read (see `PAGING_ROWS`)."""
 SAMPLE_ROWS: Final = 256

@@ -105,7 +105,7 @@ def public_key(key_pem: bytes) -> bytes:
 
 
 def key_fingerprint(public: bytes) -> bytes:
-    """Return the pin of a public key (DER), which is its SHA-256. The key itself is not checked."""
+    """Return the SHA-256 of a public key (DER), by which the key is pinned. The key itself is not checked."""
     return hashlib.sha256(public).digest()
 
 

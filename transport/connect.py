@@ -25,7 +25,7 @@ from raftcluster.transport.trust import PeerConnection, Trust
 
 
 class NoReverseLink(Exception):
-    """The peer runs a version that only accepts a link if the dialing member has the greater node id."""
+    """Raised if the peer runs an older version, which accepts links only from members with a greater node id."""
 
 
 def dial_member(

@@ -27,7 +27,7 @@ VERIFY: Final = "verify"
 STATUS: Final = "status"
 JOIN: Final = "join"
 MEMBERS: Final = (RAFT, SNAPSHOT, VERIFY, STATUS)
-"""The core's connection kinds that require a member certificate. Extensions' kinds require one too."""
+"""The built-in kinds of connection that require a member certificate. Kinds added by extensions require one too."""
 KINDS: Final = (*MEMBERS, JOIN)
 REVERSE: Final = {"kind": JOIN, "link": True}
 """Hello fields that request a *reverse* link: one that is dialed by the node with the smaller id.
@@ -40,7 +40,7 @@ NO_CLUSTER: Final = "00000000-0000-0000-0000-000000000000"
 INSTANCE: Final = "instance"
 """Hello field with a random value chosen at each startup, so that peers can tell a node from a clone of it."""
 ROSTER: Final = "roster"
-"""Hello field with a digest of the settings by which the node admits hosts. It is only sent to members."""
+"""Hello field with a digest of the node's settings for admitting hosts (its roster). It is only sent to members."""
 
 _TEXT_CHARACTERS: Final = 500
 """Length to which a string from a peer is truncated before it goes into a log or an error."""

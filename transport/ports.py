@@ -85,20 +85,20 @@ class Peer:
 
 
 class Up(NamedTuple):
-    """The link to `peer` is established. No message from an older link follows."""
+    """Event: the link to `peer` is established. No message from an older link follows."""
 
     peer: str
 
 
 class Down(NamedTuple):
-    """The link to `peer` is closed; its unread and unsent messages are lost."""
+    """Event: the link to `peer` has closed. Its unread and unsent messages are lost."""
 
     peer: str
     reason: str
 
 
 class Message(NamedTuple):
-    """One message from `peer`."""
+    """Event: a message has arrived from `peer`."""
 
     peer: str
     value: dict[str, Value]

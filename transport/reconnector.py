@@ -111,7 +111,10 @@ class Reconnector(Background):
             self._condition.notify()
 
     def on_lost(self, connection: PeerConnection, lived: float) -> None:
-        """Record that the link over `connection` closed after `lived` seconds. Runs on the tick thread."""
+        """Record that the link over `connection` closed after `lived` seconds, and redial if necessary.
+
+        Runs on the tick thread.
+        """
         with self._condition:
             if connection is self._accepted:
                 self._accepted = None
@@ -227,5 +230,5 @@ class Reconnector(Background):
 
 
 def _is_newer(connection: PeerConnection, than: PeerConnection) -> bool:
-    """Return True if the peer's certificate on `connection` is of a later generation than that on `than`."""
+    """Return True if the peer presented a certificate of a later generation on `connection` than on `than`."""
     return connection.certificate.subject.generation > than.certificate.subject.generation

@@ -86,7 +86,7 @@ class Credentials:
     """
 
     def __init__(self, identity: Identity, roots: Sequence[bytes], before: Credentials | None = None) -> None:
-        """Create credentials that replace the previous ones, `before`, if there are any.
+        """Create credentials from `identity` and `roots`. `before` is the credentials that they replace, if any.
 
         Raises `Rejected` if the key, the certificate, the names and the roots do not match. Dates are not checked.
         """

@@ -185,7 +185,7 @@ class Calls:
             self._complete(submission, self._own_results(submission, results))
 
     def _own_results(self, submission: Submission, results: list[Result]) -> list[Result]:
-        """Return `results`, substituting a rejection wherever an id was first used for another machine or method."""
+        """Return `results`, with a rejection for each command whose id was first used for another machine or method."""
         first_uses = self._applier.first_uses
         if not any(submission.ids) or first_uses.is_just_executed(self.ident, submission.machine, submission.commands):
             return results

@@ -35,7 +35,7 @@ FRESH_MS = 5_000.0
 CEILING_MS = float(limits.TIME_MS)
 """Upper bound of cluster time. It keeps messages valid and stamps storable, whatever time a peer sends."""
 STEER_MS = 100.0
-"""Minimum interval between a leader's rate adjustments, however many entries it stamps."""
+"""Minimum interval between a leader's adjustments to the rate of cluster time."""
 CORRECTION_MS = 5_000.0
 """Time over which the leader aims to close the gap to the median wall clock, subject to `limits.CLOCK_SLEW`."""
 IDLE_STAMP_MS = 3_600_000
@@ -85,22 +85,22 @@ class ClusterTime:
         self.awaits_log = False
         """True while this leader must apply its log before it can decide whether to trust its clock."""
         self.can_jump: Callable[[], bool] = lambda: True
-        """Returns whether time that was held back may jump forward now."""
+        """Returns whether cluster time may now jump forward over downtime that it has omitted so far."""
         self.believed_ms: Callable[[], float] = lambda: BELIEVED_MS
-        """Returns how far, in milliseconds, one unconfirmed clock may advance the time, per the applied tables."""
+        """Returns the maximum milliseconds by which one unconfirmed clock may advance cluster time, given the data."""
         self.has_applied_all: Callable[[], bool] = lambda: True
         """Returns True if every entry in the log has been applied."""
         self.on_held_back: Callable[[float], None] = lambda lag: None
-        """Called with the number of milliseconds by which a restarted leader holds the time back."""
+        """Called when a restarted leader leaves the downtime out of cluster time, with its length in milliseconds."""
 
     def _elapsed(self) -> float:
         return self._boot() - self._noted_at
 
     def _extrapolate(self) -> float:
-        """Return the recorded time plus the time elapsed since.
+        """Return the last recorded cluster time plus the time elapsed since then.
 
-        The rate applies only for as long as it takes to close the gap. Otherwise a leader that was partitioned for an
-        hour would be three minutes off when it returns.
+        The adjusted rate applies only for `CORRECTION_MS`, the time allowed for closing the gap to the median wall
+        clock. Otherwise a leader that was partitioned for an hour would be three minutes off when it returns.
         """
         assert self._time is not None
         elapsed = self._elapsed()
@@ -123,7 +123,7 @@ class ClusterTime:
     # Follower side.
 
     def follow(self, term: int, time: float) -> None:
-        """Record the `time` carried by an append of `term`."""
+        """Update this follower's estimate from the cluster `time` in an append by the leader of `term`."""
         if self._time is not None and term == self._term and "late_time" not in self._disabled:
             slowest_course = self._time + self._elapsed() * (1 - limits.CLOCK_SLEW)
             time = max(time, slowest_course)

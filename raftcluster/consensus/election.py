@@ -126,7 +126,7 @@ class Election:
         return self._engine.term in (self.transfer_term + 1, self._handed_over_term)
 
     def is_leader_missed(self, now: float) -> bool:
-        """Return True if voters have kept granting this node's probes, which shows that they hear no leader."""
+        """Return True if other voters have recently shown that they hear no leader, by repeatedly granting probes."""
         has_lasted = self._last_probe_at - self._first_probe_at >= limits.STALL_SECONDS
         return has_lasted and now - self._last_probe_at < self._sticky_seconds
 
@@ -204,9 +204,9 @@ class Election:
                 self._withdraw()
 
     def _withdraw(self) -> None:
-        """Invalidate the grants of this node's round, in favor of a better candidate.
+        """Abandon this node's pre-vote in favor of a better candidate, by invalidating the grants for its round.
 
-        This happens at most once per term, since the other voter may never reach a majority.
+        This happens at most once per term, since the other candidate may never reach a majority.
         """
         if self._has_tie_break and self._withdrawn_term != self._engine.term:
             self._withdrawn_term = self._engine.term

@@ -25,18 +25,21 @@ from raftcluster.internal import limits
 BUSY_OPERATIONS: Final = 3
 """Average number of operations per entry at which a leader counts as busy."""
 GATHER_SHARE: Final = 0.5
-"""A busy leader's wait, as a fraction of the time from appending an entry to applying it."""
+"""How long a busy leader waits between entries, as a fraction of the time from appending an entry to applying it."""
 GATHER_SECONDS: Final = 0.002
-"""Upper bound of a busy leader's wait."""
+"""Maximum time that a busy leader waits between entries to gather more operations."""
 SLOW_ENTRY_SECONDS: Final = 0.02
 """Entry latency above which a leader stops waiting between entries.
 
 Disks or network latency then limit the throughput, and waiting would only lower it.
 """
 PIPELINE_ENTRIES: Final = 16
-"""Maximum depth of a pipeline. At this depth, waiting for a slot adds a few percent to a round trip."""
+"""Maximum number of entries in flight on a high-latency link.
+
+At this depth, waiting for a free slot in the pipeline adds a few percent to a round trip.
+"""
 PIPELINE_SECONDS: Final = 0.004
-"""Round-trip time needed for each entry of pipeline depth.
+"""Round-trip time per entry in flight: the pipeline's depth is the round-trip time divided by this value.
 
 A deeper pipeline would cost more in work than it saves in latency.
 """

@@ -23,7 +23,10 @@ from raftcluster.machine import StateMachine
 ID_REUSED: Final = "id-reused"
 """Error code for a command whose request id belongs to another state machine or method."""
 FIRST_USE_BYTES: Final = 16 * limits.MIB
-"""Maximum total size of the kept entries. Enough for every result in the ring, at up to 256 bytes per command."""
+"""Maximum total size of the log entries kept in memory to detect reused request ids.
+
+It covers every result in the ring, at up to 256 bytes per command.
+"""
 DECODED_ENTRIES: Final = 4
 """Size of the LRU cache of decoded entries. Commands that were sent together are often retried together."""
 NAME_CHARACTERS: Final = 80

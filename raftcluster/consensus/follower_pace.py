@@ -40,9 +40,12 @@ SPARED_ENTRIES: Final = 16
 That many entries fit in a link's queue and in the retained log, even if they have the maximum size.
 """
 PATIENCE: Final = 2.0
-"""A commit is overdue after this multiple of the median commit latency of the last race (see `RACE_ENTRIES`)."""
+"""Multiple of the usual commit latency after which a commit is overdue.
+
+The usual latency is the median over the last entries that went to all followers (see `RACE_ENTRIES`).
+"""
 SLOW_COMMIT_SECONDS: Final = limits.NOTICE_SECONDS / 4
-"""Commit latency above which no entries are withheld, because few of them would share an append."""
+"""Commit latency above which every entry goes to all followers immediately, since little could be batched."""
 
 
 class _Sent(NamedTuple):

@@ -99,7 +99,7 @@ class _AppendReply:
     verified: int | None = None
     """Index up to which this node's log is known to match the leader's. The reply acknowledges no more than this."""
     is_empty: bool = False
-    """Whether the append had no entries, because it is a heartbeat or only carries a new commit index."""
+    """Whether the append had no entries, as with a heartbeat or a notice of a new commit index."""
 
 
 class Guard:
@@ -139,9 +139,9 @@ class Guard:
         self.is_fetching = False
         """Set by the replica while it fetches a snapshot. The node requests no missing entries in the meantime."""
         self.is_awaiting_snapshot = False
-        """While set, the node accepts heartbeats but no entries, and the replica fetches the leader's snapshot.
+        """Whether the replica must fetch the leader's snapshot. Meanwhile the node accepts heartbeats but no entries.
 
-        Only a learner may set it. The learner cannot catch up in the meantime, so it does not become a voter.
+        Only a learner may set this flag. The learner cannot catch up in the meantime, so it does not become a voter.
         """
         # (ticket, peer, message) for each message that is held until that journal ticket is durable. They are sent in
         # order, over whatever link exists by then. They may safely outlive a link, since each carries its term.
@@ -622,7 +622,7 @@ class Guard:
         return now - confirmed_by_quorum
 
     def is_waiting_for_own_disk(self) -> bool:
-        """Return True if a majority that excludes this leader has acknowledged entries not yet durable here."""
+        """Return True if followers that form a majority have acknowledged entries not yet durable on this leader."""
         if len(self._late) < 2:
             return False
         engine = self._engine

@@ -37,9 +37,9 @@ RETRY_SECONDS: Final = 30.0
 It is long because there may be no such voter.
 """
 NEARER_FACTOR: Final = 2.0
-"""Minimum ratio between two round trips for one to count as clearly shorter."""
+"""Minimum ratio between two round-trip times for one voter to count as clearly closer than another."""
 NEARER_SECONDS: Final = 0.010
-"""Minimum difference between two round trips for one to count as clearly shorter."""
+"""Minimum difference between two round-trip times for one voter to count as clearly closer than another."""
 
 
 def is_clearly_nearer(one: float, other: float) -> bool:

@@ -20,7 +20,7 @@ OBSERVER_SECONDS: Final = 0.2
 QUIET_SECONDS: Final = 0.005
 """Delay between the last commit and a round of appends, so that the commit's callers are answered first."""
 OBSERVER_ENTRIES: Final = 16
-"""Number of new entries that triggers a round early.
+"""Number of new entries after which observers are sent an append before the interval is over.
 
 That many entries fit in a link's queue and in the retained log, even if they have the maximum size.
 """
@@ -31,7 +31,7 @@ class ObserverPace:
 
     def __init__(self) -> None:
         self.interval = OBSERVER_SECONDS
-        """Seconds between rounds."""
+        """Seconds between two rounds of appends."""
         # When all observers are next due.
         self._round_at = float("-inf")
         # Last log index at the time of the previous round.

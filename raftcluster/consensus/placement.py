@@ -42,7 +42,7 @@ Also how long a voter must remain a better location than the leader before the l
 PASS_OVER_SECONDS: Final = (60.0, 600.0, 3600.0, 6 * 3600.0)
 """Backoff periods during which a voter that lost the leadership is not chosen again.
 
-They apply to its first, second and third loss. The last one applies to every loss after that.
+The first three values apply to its first three losses, and the last value to every later loss.
 """
 FORGET_SECONDS: Final = 24 * 3600.0
 """How long a voter must go without losing the leadership before its backoff is reset."""

@@ -44,7 +44,7 @@ class Ports:
     round_trip: Callable[[str], float] = lambda peer: 0.0
     """Return the round-trip time to a peer in seconds, or 0 if it is unknown."""
     has_received: Callable[[str, float], bool] = lambda peer, sent_until: True
-    """Return True once a peer has read everything sent to it up to `sent_until`, and its replies have arrived."""
+    """Return True once a peer has read all that was sent to it before `sent_until`, and its replies have arrived."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +65,11 @@ class Timing:
     checkpoint: float = limits.CHECKPOINT_SECONDS
     """Interval at which a node writes a checkpoint if one is due, and otherwise only its commit index."""
     resend: float = limits.RESEND_SECONDS
-    """How long a follower waits for a result, once the leader has its operation, before forwarding it again."""
+    """How long a follower waits for the result of an operation that reached the leader, before resending it."""
     compare: float = limits.COMPARE_SECONDS
     """Interval between rounds of the table comparer."""
     quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
-    """Age of the last checkpoint at which a new one is due, however little has changed."""
+    """Maximum age of the last checkpoint before a new one is due, however little has changed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 Receipt = dict[str, int]
-"""An index for each peer. A receipt is never modified in place, so copies of the evidence can share it."""
+"""A mapping from each peer to the highest committed index that was on a member's disk while that peer was linked.
+
+A receipt is never modified in place, so copies of the evidence can share it.
+"""
 
 ROLLED_BACK: Final = "rolled-back"
 """Exclusion reason for a member whose disk was rolled back."""

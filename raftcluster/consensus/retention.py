@@ -66,7 +66,7 @@ class Retention:
         }
 
     def tell_position(self, peers: Iterable[str]) -> None:
-        """Send the index of this node's last checkpoint to those of the linked `peers` that may become leader."""
+        """Send the index of this node's last checkpoint to each of the linked `peers` that may become leader."""
         for peer in sorted(peers):
             if peer in self._members and self.can_send(peer, MESSAGE) and not self._engine.is_observer(peer):
                 self._ports.send(peer, {"type": MESSAGE, "index": self._journal.base_index})

@@ -70,7 +70,10 @@ class _Link:
     has_evidence: bool = False
     """Whether the peer's evidence has arrived."""
     is_checked: bool = False
-    """Whether the peer has checked itself against our evidence. Starts as True for older releases that cannot."""
+    """Whether the peer has checked itself for a rollback against this node's evidence.
+
+    True from the start for older releases, which exchange no evidence.
+    """
     term: int = 0
     """The peer's term when it sent `digests`."""
     digests: list[list[int]] = field(default_factory=list)
@@ -231,10 +234,10 @@ class RollbackDetector:
         self._admit()
 
     def _compare(self, peer: str, link: _Link) -> None:
-        """Compare the peer's digests with the entries that must already match here. The others stay in `link`.
+        """Check the peer's entry digests against this node's log, and bar the peer if they differ.
 
-        An entry must match once it is committed here. A leader of the peer's term, or of a later one, must have all of
-        the peer's committed entries (Raft's Leader Completeness).
+        Digests that cannot be checked yet stay in `link`. An entry must match once it is committed here. A leader of
+        the peer's term, or of a later one, must have all of the peer's committed entries (Raft's Leader Completeness).
         """
         engine = self._replica.engine
         journal = self._replica.journal

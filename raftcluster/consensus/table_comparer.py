@@ -58,11 +58,11 @@ class KeySpan(NamedTuple):
 
 
 class Disagreement(NamedTuple):
-    """A span on which nodes differ."""
+    """A key range in which the rows differ between nodes."""
 
     span: KeySpan
     groups: list[list[str]]
-    """The nodes, grouped so that those within a group have equal rows."""
+    """The nodes, grouped by the contents of their rows in the range."""
     copies: list[str]
     """Nodes that got the table from a snapshot. Recorded here because they forget that when they restart."""
 
@@ -176,7 +176,7 @@ class TableComparer:
             self._copied = dict.fromkeys(self._copied, False)
         for position, (table, start, stop) in enumerate(spans):
             if table in self._cursors:
-                # A table moves to the back of the queue, unless it got only the remainder of a slice and is unfinished.
+                # Move a table to the back of the queue, unless it got only the leftover budget and is not finished.
                 if position == 0 or stop is None:
                     del self._cursors[table]
                 self._cursors[table] = stop or b""
@@ -377,7 +377,7 @@ def _digest_of(rows: list[Row]) -> bytes:
 
 
 def _disagreements(finished: _Round, nodes: set[str], earlier: Mapping[KeySpan, Disagreement]) -> list[Disagreement]:
-    """Return the spans of a round on which `nodes` differ. `earlier` holds the previous round's differences."""
+    """Return the key ranges of a round in which `nodes` differ. `earlier` holds the previous round's differences."""
     found: dict[KeySpan, Disagreement] = {}
     names = sorted(nodes)
     columns = [finished.digests[node] for node in names]
@@ -398,9 +398,10 @@ def _disagreements(finished: _Round, nodes: set[str], earlier: Mapping[KeySpan, 
 def _outvoted(
     found: list[Disagreement], earlier: Collection[KeySpan], voters: frozenset[str], quorum: int
 ) -> list[str]:
-    """Return the nodes that differ from at least `quorum` voters that agree on all spans.
+    """Return the nodes whose rows differ from those of a majority: at least `quorum` voters that agree everywhere.
 
-    A node is outvoted only in a span that also differed `earlier`. Voters with a copied table do not count.
+    A difference counts only if its key range also differed in the previous round (`earlier`). Voters that got an
+    affected table from a snapshot do not count toward the majority.
     """
     majority = voters.difference(*(each.copies for each in found))
     for each in found:

@@ -86,7 +86,7 @@ class VerificationReport:
     more_ranges: int
     """Number of mismatched key ranges that were not compared row by row, because there were too many."""
     uninspected: Sequence[str] = ()
-    """State machines that were not available to an offline verification. Their rows were read, but not inspected."""
+    """State machines whose code was not available to an offline verification. Their rows were read, not inspected."""
 
     @property
     def verdict(self) -> Verdict:

@@ -1,9 +1,9 @@
-"""A member's side of a verification: take an image of its tables at the mark's entry, digest them, and find damage.
+"""A member's side of a verification: take an image of its tables at an agreed entry, digest it, and find damage.
 
-The tick thread takes the image when it applies the entry, which costs as much as copying a dictionary. The thread that
-answers then computes the digests, has each row inspected by its state machine, and checks the row counts and the log's
-checksums. It works in small pieces with pauses in between, so it uses at most `VERIFY_SHARE` of a core, and the tick
-thread waits for at most one piece.
+That log entry is identified by a random *mark*. The tick thread takes the image when it applies the entry, which costs
+as much as copying a dictionary. The thread that answers then computes the digests, has each row inspected by its state
+machine, and checks the row counts and the log's checksums. It works in small pieces with pauses in between, so it uses
+at most `VERIFY_SHARE` of a core, and the tick thread waits for at most one piece.
 """
 
 from __future__ import annotations
