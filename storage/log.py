@@ -317,7 +317,7 @@ class LogStore:
         if removal_kinds:
             self._remove_old_segments(removal_kinds)
         if 2 * self._place.offset > newest.length and self._next_segment is None and self._ahead is None:
-            ahead = threading.Thread(target=self._fill_ahead, name="raftcluster-log-ahead", daemon=True)
+            ahead = threading.Thread(target=self._preallocate_segment, name="raftcluster-log-ahead", daemon=True)
             try:
                 ahead.start()
             except RuntimeError as error:  # Fall back to filling the segment when it is needed.
@@ -398,7 +398,7 @@ class LogStore:
                     break
                 self._segments = self._segments[1:]
 
-    def _fill_ahead(self) -> None:
+    def _preallocate_segment(self) -> None:
         """Preallocate the next segment on a background thread. Errors are reported when the segment is needed."""
         try:
             if disk.has_space(self._path, disk.LOG_RESERVE_SHARE):

@@ -130,8 +130,8 @@ class LongReads:
         read = _Read(view)
         with self._reads_lock:
             self._reads.add(read)
-        view.env.on_write = self._end_harmful_reads
-        view.env.on_full = self._end_reads_that_hold_pages
+        view.env.on_write = self._abort_harmful_reads
+        view.env.on_full = self._abort_reads_pinning_pages
         return read
 
     def _chunks(self, read: _Read, chunk_bytes: int) -> Generator[Chunk, None, None]:
@@ -173,7 +173,7 @@ class LongReads:
         with self._reads_lock:
             return [read for read in self._reads if read.is_open and read.view.env is env]
 
-    def _end_harmful_reads(self, env: Environment) -> None:
+    def _abort_harmful_reads(self, env: Environment) -> None:
         """Abort the reads that make the file grow too much. The module docstring lists the conditions."""
         for read in self._open_reads(env):
             usage = env.usage()
@@ -184,23 +184,23 @@ class LongReads:
             idle_bytes = usage.file_bytes - read.usage_at_progress.file_bytes
             shortage = self._shortage
             if shortage and grown_bytes and room < shortage.grown_bytes and commits > shortage.safe_commits:
-                read.end(self._no_room())
+                read.end(self._no_space_error())
             elif grown_bytes > room:
                 self._shortage = _Shortage(grown_bytes, commits // 2)
-                read.end(self._no_room())
+                read.end(self._no_space_error())
             elif idle_seconds >= STALL_SECONDS and idle_bytes > STALL_GROWTH_BYTES:
                 read.end(self._stalled(idle_seconds, idle_bytes))
 
-    def _end_reads_that_hold_pages(self, env: Environment) -> None:
+    def _abort_reads_pinning_pages(self, env: Environment) -> None:
         """Abort the reads that keep replaced pages from being reused.
 
         Called after a write ran out of space without warning, for example because of a quota.
         """
         for read in self._open_reads(env):
             if env.usage().commits > read.usage_at_begin.commits:
-                read.end(self._no_room())
+                read.end(self._no_space_error())
 
-    def _no_room(self) -> StorageFull:
+    def _no_space_error(self) -> StorageFull:
         return StorageFull(
             f"a backup, copy or verification of {self._path} was ended unfinished: "
             "the file of the tables grows while it is read, and too little space is left for that",

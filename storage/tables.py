@@ -419,7 +419,7 @@ class LmdbTableStore:
                     rows = transaction.stat(handle)["entries"]
                     is_burst = self._bounds.is_burst(rows, len(changes), unit_keys)
                     is_burst = is_burst and self._is_scattered(transaction, table, handle, changes)
-                    most = self._most_runs(table, handles, rows) if found or is_burst else 0
+                    most = self._max_runs(table, handles, rows) if found or is_burst else 0
                     if found or most >= min(runs.LEAST_RUNS, self._bounds.runs):
                         most = max(1, most)
                         length = self._bounds.full_run(rows)
@@ -450,7 +450,7 @@ class LmdbTableStore:
         self._last_burst_at[table] = now
         return True
 
-    def _most_runs(self, table: str, handles: Handles, rows: int) -> int:
+    def _max_runs(self, table: str, handles: Handles, rows: int) -> int:
         """Return the maximum number of runs in each of the two generations of `table`.
 
         The limit leaves LMDB databases for the other tables.

@@ -19,17 +19,17 @@ class DialTurns:
     """Assigns start times to the dials of one node. Thread-safe."""
 
     def __init__(self) -> None:
-        self._unhurried: frozenset[str] = frozenset()
+        self._staggered_peers: frozenset[str] = frozenset()
         self._next_turn_at = float("-inf")
         self._lock = threading.Lock()
 
     def set_unhurried(self, peers: Collection[str]) -> None:
         """Set the peers whose dials are staggered. All others are dialed immediately."""
-        self._unhurried = frozenset(peers)
+        self._staggered_peers = frozenset(peers)
 
     def take(self, peer: str, now: float) -> float:
         """Reserve a turn for the next dial of `peer`, and return the time at which the dial may start."""
-        if peer not in self._unhurried:
+        if peer not in self._staggered_peers:
             return now
         with self._lock:
             turn_at = max(now, self._next_turn_at)

@@ -49,7 +49,7 @@ seconds on a host whose CPUs are all busy.
 """
 TRIAL: Final = "from raftcluster.transport import mint; print(mint.__name__)"
 
-_working: Final[set[str]] = set()
+_checked_interpreters: Final[set[str]] = set()
 """Paths of the interpreters that have passed `check_interpreter`."""
 
 
@@ -60,11 +60,11 @@ def check_interpreter() -> None:
     and a successful one is not repeated in this process. May be called from any thread except the tick thread.
     """
     executable = interpreter.executable()
-    if executable not in _working:
+    if executable not in _checked_interpreters:
         output = _run_child(TRIAL, b"", MINT_SECONDS)
         if output != f"{__name__}\n".encode():
             raise _refusal(f"took longer than {MINT_SECONDS} s" if output is None else f"wrote {output!r:.80}")
-        _working.add(executable)
+        _checked_interpreters.add(executable)
 
 
 def mint(

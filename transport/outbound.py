@@ -17,7 +17,7 @@ from raftcluster.transport.sockets import Socket
 
 _SLICE_SECONDS: Final = 0.5
 """Interval at which `send` calls its `waits` callback while the server is not reading."""
-_MOST_READS: Final = 16
+_MAX_READS: Final = 16
 """Maximum number of reads in one call to `ended`, because a server may send endlessly."""
 
 
@@ -70,7 +70,7 @@ class Outbound:
         """Return the reason why the connection has ended, or None while it is open. This never blocks."""
         self._socket.settimeout(0.0)
         try:
-            for _ in range(_MOST_READS):
+            for _ in range(_MAX_READS):
                 if not self._socket.recv(4_096):
                     return "the receiver has closed the connection"
         except tls.WOULD_BLOCK:

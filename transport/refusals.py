@@ -43,7 +43,7 @@ REASONS: Final = {
 }
 """Maps each reason to its meaning, for documentation and logs. The reasons are part of the wire protocol."""
 
-_MOST_REMEMBERED: Final = 1_024
+_MAX_TRACKED: Final = 1_024
 """Maximum number of (reason, peer) pairs that `RefusalLog` tracks. Unauthenticated peers could create any number."""
 
 
@@ -94,7 +94,7 @@ class RefusalLog:
             self.counts[refused.reason] += 1
             logged, omitted = self._last.pop(key, (float("-inf"), 0))
             quiet = now - logged < limits.REFUSAL_LOG_SECONDS
-            if len(self._last) >= _MOST_REMEMBERED:
+            if len(self._last) >= _MAX_TRACKED:
                 del self._last[next(iter(self._last))]
             self._last[key] = (logged, omitted + 1) if quiet else (now, 0)
         if not quiet:

@@ -87,11 +87,11 @@ class Requests:
 
         The list is flat so that its columns are slices, and the garbage collector has no per-request object to visit.
         """
-        self._taking = threading.Lock()
+        self._take_lock = threading.Lock()
 
     def take(self) -> list[Submission]:
         """Remove all requests, and return them grouped into submissions."""
-        with self._taking:
+        with self._take_lock:
             fields = self.fields[:]
             del self.fields[: len(fields)]  # Keep what another thread added in the meantime.
         if not fields:

@@ -68,15 +68,15 @@ class ClusterTime:
         self._boot = boot
         self.wall = wall
         self._disabled = frozenset(disabled)
-        # Cluster time at `_noted_at`, or None until this node learns the time.
+        # Cluster time at `_recorded_at`, or None until this node learns the time.
         self._time: float | None = None
         # Boot time at which `_time` was recorded.
-        self._noted_at = 0.0
+        self._recorded_at = 0.0
         # Term that `_time` comes from.
         self._term = -1
         # Last term in which this node issued a stamp as leader.
         self._stamped_term = -1
-        # Speed of cluster time relative to boot time since `_noted_at`. Always 1 on a follower.
+        # Speed of cluster time relative to boot time since `_recorded_at`. Always 1 on a follower.
         self._rate = 1.0
         # Each peer's latest clock readings.
         self._peer_clocks: dict[str, _PeerClocks] = {}
@@ -94,7 +94,7 @@ class ClusterTime:
         """Called when a restarted leader leaves the downtime out of cluster time, with its length in milliseconds."""
 
     def _elapsed(self) -> float:
-        return self._boot() - self._noted_at
+        return self._boot() - self._recorded_at
 
     def _extrapolate(self) -> float:
         """Return the last recorded cluster time plus the time elapsed since then.
@@ -107,9 +107,9 @@ class ClusterTime:
         correction = (self._rate - 1.0) * min(elapsed, CORRECTION_MS)
         return self._time + elapsed + correction
 
-    def _note(self, time: float, term: int) -> None:
+    def _set_time(self, time: float, term: int) -> None:
         self._time = min(time, CEILING_MS)
-        self._noted_at = self._boot()
+        self._recorded_at = self._boot()
         self._term = term
         self.awaits_log = False
 
@@ -125,9 +125,9 @@ class ClusterTime:
     def follow(self, term: int, time: float) -> None:
         """Update this follower's estimate from the cluster `time` in an append by the leader of `term`."""
         if self._time is not None and term == self._term and "late_time" not in self._disabled:
-            slowest_course = self._time + self._elapsed() * (1 - limits.CLOCK_SLEW)
-            time = max(time, slowest_course)
-        self._note(time, term)
+            lower_bound = self._time + self._elapsed() * (1 - limits.CLOCK_SLEW)
+            time = max(time, lower_bound)
+        self._set_time(time, term)
         self._rate = 1.0
         self._is_held_back = False
 
@@ -167,13 +167,13 @@ class ClusterTime:
             self._rate = 1.0 + max(-limits.CLOCK_SLEW, min(limits.CLOCK_SLEW, wanted_slew))
         elif median is not None:
             self._rate = 1.0
-        self._note(time, term)
+        self._set_time(time, term)
         return self._time
 
     def jump(self, time: float) -> None:
         """Jump forward to `time`, which the operator has confirmed."""
         self._is_held_back = False
-        self._note(max(time, self._extrapolate()), self._term)
+        self._set_time(max(time, self._extrapolate()), self._term)
 
     def lag(self, term: int, voters: Collection[str], me: str) -> float:
         """Return the milliseconds by which cluster time is behind the quorum's median, or 0 if either is unknown."""
@@ -243,7 +243,7 @@ class ClusterTime:
         ]
         if estimates:
             latest_term, time = max(estimates)
-            self._note(time, latest_term)
+            self._set_time(time, latest_term)
         else:
             is_new_cluster = last <= 0
             is_only_clock = not self._peer_walls(term)
@@ -254,5 +254,5 @@ class ClusterTime:
             self._is_held_back = goal is None
             if self._is_held_back:
                 self.on_held_back(median - last)
-            self._note(last if goal is None else max(last, goal), term)
+            self._set_time(last if goal is None else max(last, goal), term)
         return True

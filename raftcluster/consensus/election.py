@@ -61,7 +61,7 @@ class Election:
         self._now = ports.now
         self._is_receiving = ports.is_receiving
         self._linked = linked
-        self._tell_term = tell_term
+        self._send_term = tell_term
         self._sticky_seconds = sticky_seconds
         self._is_sticky = is_sticky
         self._has_tie_break = has_tie_break
@@ -144,7 +144,7 @@ class Election:
         if not message.get("transfer") and self._is_refusing_votes():
             return
         if message["term"] < self._engine.term:
-            self._tell_term(peer)
+            self._send_term(peer)
             return
         if message.get("transfer"):
             self._handed_over_term = message["term"]
@@ -181,7 +181,7 @@ class Election:
         """Handle a pre-vote request or a `PROBE`. It is granted only if `peer` would get this node's vote."""
         engine = self._engine
         if message["term"] <= engine.term:
-            self._tell_term(peer)
+            self._send_term(peer)
             return
         if engine.is_campaign_due and self._has_tie_break:
             return

@@ -127,7 +127,7 @@ class Guard:
             engine,
             ports,
             self.linked,
-            self._tell_term,
+            self._send_term,
             timing.election_min,
             is_sticky=self.is_on("sticky"),
             has_tie_break=self.is_on("tie_break"),
@@ -168,7 +168,7 @@ class Guard:
         # For each peer, the last sequence number sent before its last reset. Resets up to that number are stale.
         self._barrier: dict[str, int] = {}
         # (term, next index) that a peer has acknowledged beyond this leader's durable index.
-        self._late: dict[str, tuple[int, int]] = {}
+        self._deferred_acks: dict[str, tuple[int, int]] = {}
         # (sequence number, send time) of each peer's latest unanswered appends.
         self._sent: dict[str, deque[tuple[int, float]]] = defaultdict(lambda: deque(maxlen=64))
         # Send time of the newest append that each peer has answered.
@@ -220,7 +220,7 @@ class Guard:
                 message = dict(message, entries=[])
             sequence = self._sequence.get(peer, 0) + 1
             self._sequence[peer] = sequence
-            self._note_sent(peer, sequence)
+            self._record_sent(peer, sequence)
             message = dict(message, seq=sequence)
             if message.pop("serialized", None) is not None:
                 # The engine wants to send a snapshot. The peer gets an offer instead, and fetches the snapshot itself.
@@ -231,7 +231,7 @@ class Guard:
             elif self.is_on("withhold"):
                 message = self._without_removal(peer, message)
         elif kind == "next_node_idx":
-            message = self._clamp_acknowledgement(message)
+            message = self._clamp_acknowledgment(message)
         elif kind == "request_vote":
             self._votes.clear()
             if self.election.transfer_term == message["term"] - 1:
@@ -255,7 +255,7 @@ class Guard:
                 return dict(message, entries=message["entries"][:position])
         return message
 
-    def _clamp_acknowledgement(self, message: Message) -> Message:
+    def _clamp_acknowledgment(self, message: Message) -> Message:
         """Return the engine's acknowledgment with the term added, clamped to the index that the append verified."""
         message = dict(message, term=self._engine.term)
         reply = self._reply
@@ -287,16 +287,16 @@ class Guard:
             acknowledged = message["next_node_idx"] - 1
             if acknowledged > journal.durable_index and self.is_on("ack_gate"):
                 awaited_ticket = journal.ticket
-                if self.is_on("ack_copy") and not self._has_acknowledged_lately(peer):
+                if self.is_on("ack_copy") and not self._has_acknowledged_recently(peer):
                     self._send_now(peer, dict(message, next_node_idx=journal.durable_index + 1))
-            if self._reply is not None and self._reply.is_empty and self._has_acknowledged_lately(peer):
+            if self._reply is not None and self._reply.is_empty and self._has_acknowledged_recently(peer):
                 return  # The acknowledgment carries nothing new, and one sign of life per heartbeat is enough.
         if awaited_ticket > journal.done:
             self._held.append((awaited_ticket, peer, message))
         else:
             self._send_now(peer, message)
 
-    def _has_acknowledged_lately(self, peer: str) -> bool:
+    def _has_acknowledged_recently(self, peer: str) -> bool:
         return self._now() - self._acknowledged_at.get(peer, NEVER) < self._heartbeat_seconds
 
     def _send_now(self, peer: str, message: Message) -> None:
@@ -348,7 +348,7 @@ class Guard:
 
     def on_durable(self) -> None:
         """Process what was waiting for this node's disk: count late acknowledgments, and send held messages."""
-        self._count_late()
+        self._count_deferred_acks()
         failpoints.reach("log.durable")
         done = self._engine.journal.done
         held = self._held
@@ -359,21 +359,21 @@ class Guard:
             elif peer in self.linked:
                 self._send_now(peer, message)
 
-    def _count_late(self) -> None:
+    def _count_deferred_acks(self) -> None:
         """Advance matchIndex for peers that acknowledged ahead of this leader's disk, up to its durable index."""
         engine = self._engine
         if not engine.is_leader or not self.is_on("late_ack"):
-            self._late.clear()
+            self._deferred_acks.clear()
             return
         durable = engine.journal.durable_index
-        for peer, (term, next_index) in list(self._late.items()):
+        for peer, (term, next_index) in list(self._deferred_acks.items()):
             if term != engine.term or engine.match_index(peer) is None:
-                del self._late[peer]
+                del self._deferred_acks[peer]
                 continue
             acknowledged = next_index - 1
             engine.raise_match(peer, min(acknowledged, durable))
             if acknowledged <= durable:
-                del self._late[peer]
+                del self._deferred_acks[peer]
 
     # Incoming messages, from peers.
 
@@ -390,7 +390,7 @@ class Guard:
         if kind == "append_entries":
             return self._on_append(peer, message)
         if kind == "next_node_idx":
-            self._on_acknowledgement(peer, message)
+            self._on_acknowledgment(peer, message)
         elif kind == "request_vote":
             self.election.on_vote_request(peer, message)
         elif kind == "response_vote":
@@ -420,7 +420,7 @@ class Guard:
             self._votes.add(vote)
         engine.receive(peer, message)
 
-    def _tell_term(self, peer: str) -> None:
+    def _send_term(self, peer: str) -> None:
         if self.is_on("tell_term"):
             self._send(peer, {"type": "term", "term": self._engine.term})
 
@@ -428,7 +428,7 @@ class Guard:
         """Handle an append, which carries either entries or a snapshot offer. Returns the same as `on_peer_message`."""
         engine = self._engine
         if message["term"] < engine.term:
-            self._tell_term(peer)
+            self._send_term(peer)
             return None
         if message["term"] == engine.term and engine.leader not in (None, peer):
             raise FrameError(f"term {engine.term} has another leader", subject=peer)
@@ -534,27 +534,27 @@ class Guard:
         finally:
             self._reply = None
 
-    def _on_acknowledgement(self, peer: str, message: Message) -> None:
+    def _on_acknowledgment(self, peer: str, message: Message) -> None:
         """On the leader, pass a follower's acknowledgment to the engine, clamped to the local durable index."""
         engine = self._engine
         if not engine.is_leader or (message.get("term") != engine.term and self.is_on("ack_term")):
             return
         sequence = int(message.get("seq", 0))
-        self._note_answered(peer, sequence)
+        self._record_answered(peer, sequence)
         if message.get("wall") is not None:
-            self._note_clocks(peer, message)
+            self._record_clocks(peer, message)
         next_index = message["next_node_idx"]
         acknowledged = next_index - 1
         if acknowledged > engine.journal.last_index:
             return  # No peer can hold entries of this term that its leader has not written.
 
-        # Entries that are not yet durable on this leader's own disk are counted later, in `_count_late`.
+        # Entries that are not yet durable on this leader's own disk are counted later, in `_count_deferred_acks`.
         durable = engine.journal.durable_index
         if message["success"] and acknowledged > durable and self.is_on("self_clamp"):
-            earlier_term, earlier_next_index = self._late.get(peer, (engine.term, 0))
+            earlier_term, earlier_next_index = self._deferred_acks.get(peer, (engine.term, 0))
             if earlier_term == engine.term:
                 next_index = max(next_index, earlier_next_index)
-            self._late[peer] = (engine.term, next_index)
+            self._deferred_acks[peer] = (engine.term, next_index)
             message = dict(message, next_node_idx=durable + 1)
 
         # All appends that were in flight at a reset are rejected as well. Their resets must not count again.
@@ -572,7 +572,7 @@ class Guard:
         if not message["reset"] and after is not None and after < before:
             engine.set_next_index(peer, before)  # Only a reset may move nextIndex back.
 
-    def _note_clocks(self, peer: str, acknowledgement: Message) -> None:
+    def _record_clocks(self, peer: str, acknowledgement: Message) -> None:
         """Pass the clock readings in an acknowledgment from `peer` to `ClusterTime`."""
         known = None
         if acknowledgement.get("time") is not None:
@@ -582,14 +582,14 @@ class Guard:
 
     # Leader health.
 
-    def _note_sent(self, peer: str, sequence: int) -> None:
+    def _record_sent(self, peer: str, sequence: int) -> None:
         if self._confirmed_term != self._engine.term:
             self._confirmed_term = self._engine.term
             self._sent.clear()
             self._confirmed.clear()
         self._sent[peer].append((sequence, self._now()))
 
-    def _note_answered(self, peer: str, sequence: int) -> None:
+    def _record_answered(self, peer: str, sequence: int) -> None:
         """Record that `peer` answered the append with this sequence number.
 
         The peer knew of no later term when the append arrived, so it knew of none when the append was sent.
@@ -623,10 +623,12 @@ class Guard:
 
     def is_waiting_for_own_disk(self) -> bool:
         """Return True if followers that form a majority have acknowledged entries not yet durable on this leader."""
-        if len(self._late) < 2:
+        if len(self._deferred_acks) < 2:
             return False
         engine = self._engine
-        ahead = [peer for peer, (term, _) in self._late.items() if term == engine.term and peer in engine.others]
+        ahead = [
+            peer for peer, (term, _) in self._deferred_acks.items() if term == engine.term and peer in engine.others
+        ]
         return 2 * len(ahead) > len(engine.others) + 1
 
     def resign(self) -> None:
@@ -643,7 +645,7 @@ class Guard:
     def _acknowledged_by(self, peer: str) -> int:
         """Return the last index that `peer` has acknowledged, even if it does not count yet."""
         counted = self._engine.match_index(peer) or 0
-        if peer not in self._late:
+        if peer not in self._deferred_acks:
             return counted
-        _, next_index = self._late[peer]
+        _, next_index = self._deferred_acks[peer]
         return max(counted, next_index - 1)

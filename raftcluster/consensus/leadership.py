@@ -128,10 +128,10 @@ class Leadership:
         if transfer.target is not None or now - transfer.began_at > transfer.deadline - now:
             return transfer.target
         engine = self._engine
-        lines = {voter: self._ports.round_trip(voter) for voter in sorted(engine.others & self._guard.linked)}
-        nearest = min(lines.values(), default=0.0)
-        near = [voter for voter, round_trip in lines.items() if not is_clearly_nearer(nearest, round_trip)]
-        return None if len(near) == len(lines) else max(near, key=lambda voter: engine.match_index(voter) or 0)
+        round_trip_of = {voter: self._ports.round_trip(voter) for voter in sorted(engine.others & self._guard.linked)}
+        nearest = min(round_trip_of.values(), default=0.0)
+        near = [voter for voter, round_trip in round_trip_of.items() if not is_clearly_nearer(nearest, round_trip)]
+        return None if len(near) == len(round_trip_of) else max(near, key=lambda voter: engine.match_index(voter) or 0)
 
     def step(self, now: float) -> None:
         """Check whether another voter should lead, and continue any transfer in progress."""
@@ -141,7 +141,7 @@ class Leadership:
             self._check_clocks(now)
         else:
             self.skews = {}
-            self._note_progress(now)
+            self._record_progress(now)
             self._check_leader(now)
         if self._transfer is not None:
             if not engine.is_leader or self._ports.now() > self._transfer.deadline:
@@ -149,7 +149,7 @@ class Leadership:
             elif not self._is_campaign_requested:
                 self._is_campaign_requested = engine.request_campaign(self._successor(self._transfer, now))
 
-    def _note_progress(self, now: float) -> None:
+    def _record_progress(self, now: float) -> None:
         self._progress_index = self._engine.applied
         self._progress_at = now
 
@@ -157,17 +157,19 @@ class Leadership:
         """Resign if this leader has been unable to apply or write an entry for `limits.STALL_SECONDS`."""
         engine = self._engine
         guard = self._guard
-        obstacle = ""
+        blocked_action = ""
         if engine.applied < engine.commit_index and guard.is_on("stalled_apply"):
-            obstacle = "apply"
+            blocked_action = "apply"
         elif guard.is_waiting_for_own_disk() and guard.is_on("stalled_write"):
-            obstacle = "write"
+            blocked_action = "write"
         stalled = now - self._progress_at
-        if not obstacle or engine.applied != self._progress_index:
-            self._note_progress(now)
+        if not blocked_action or engine.applied != self._progress_index:
+            self._record_progress(now)
         elif stalled >= limits.STALL_SECONDS and engine.others:
-            log.warning("this node gives up the leadership: for %.0f s it could not %s an entry", stalled, obstacle)
-            self._note_progress(now)
+            log.warning(
+                "this node gives up the leadership: for %.0f s it could not %s an entry", stalled, blocked_action
+            )
+            self._record_progress(now)
             guard.resign()
 
     def _check_leader(self, now: float) -> None:

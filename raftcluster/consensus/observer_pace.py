@@ -42,7 +42,7 @@ class ObserverPace:
         # For each observer, the last index that a caller on that observer waits for.
         self._awaited: dict[str, int] = {}
         # Commit index last sent to each observer. If that append is lost, the next round makes up for it.
-        self._told: dict[str, int] = {}
+        self._sent_commit_index: dict[str, int] = {}
 
     def expedite(self, observer: str, index: int) -> None:
         """Make `observer` due for an append at each commit up to `index`, instead of at the next round."""
@@ -60,8 +60,12 @@ class ObserverPace:
             self._round_at = now + self.interval
             self._round_index = last_index
             self._awaited = {each: index for each, index in self._awaited.items() if index > commit_index}
-            self._told = dict.fromkeys(observers, commit_index)
+            self._sent_commit_index = dict.fromkeys(observers, commit_index)
             return observers
-        due = {each for each, index in self._awaited.items() if min(index, commit_index) > self._told.get(each, 0)}
-        self._told.update(dict.fromkeys(due, commit_index))
+        due = {
+            each
+            for each, index in self._awaited.items()
+            if min(index, commit_index) > self._sent_commit_index.get(each, 0)
+        }
+        self._sent_commit_index.update(dict.fromkeys(due, commit_index))
         return due

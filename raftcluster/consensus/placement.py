@@ -133,10 +133,10 @@ class Placement:
             self._named_at = wishes.named_at
             self._losses.clear()
         if engine.is_leader:
-            self._place(wishes, now)
+            self._choose_leader(wishes, now)
         else:
             self._better_since = {}
-            self._tell_prospect(now)
+            self._send_prospect(now)
         self._earlier_commit = engine.commit_index
 
     # Tracking of lost leaderships.
@@ -162,7 +162,7 @@ class Placement:
             if not losses:
                 del self._losses[voter]
 
-    def _is_passed_over(self, voter: str, now: float) -> bool:
+    def _is_in_backoff(self, voter: str, now: float) -> bool:
         losses = self._losses.get(voter)
         if losses is None:
             return False
@@ -183,7 +183,7 @@ class Placement:
         linked = sorted(replica.engine.others & replica.guard.linked)
         return _Prospect(is_fit, {voter: known.get(voter, math.inf) for voter in linked}, now)
 
-    def _tell_prospect(self, now: float) -> None:
+    def _send_prospect(self, now: float) -> None:
         replica = self._replica
         leader = replica.engine.leader
         if leader is None or replica.me not in replica.journal.voters():
@@ -199,7 +199,7 @@ class Placement:
 
     # Leader side.
 
-    def _place(self, wishes: Wishes, now: float) -> None:
+    def _choose_leader(self, wishes: Wishes, now: float) -> None:
         """Transfer the leadership to the best voter that has been a better location for `STEADY_SECONDS`."""
         replica = self._replica
         me = replica.me
@@ -238,7 +238,7 @@ class Placement:
         """Return True if `voter` could take the leadership immediately, and keep it."""
         replica = self._replica
         prospect = self._prospects.get(voter)
-        if prospect is None or not prospect.is_fit or self._is_passed_over(voter, now):
+        if prospect is None or not prospect.is_fit or self._is_in_backoff(voter, now):
             return False
         linked_here = {replica.me, *self._prospects[replica.me].distances}
         linked_there = {voter, *prospect.distances}

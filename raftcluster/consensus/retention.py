@@ -132,10 +132,10 @@ class Retention:
                 if not self.can_send(peer, MESSAGE):
                     self.on_position(peer, self._guess_position(peer))
             else:
-                patience = bounds.absent_seconds
+                grace_period = bounds.absent_seconds
                 if member.position < journal.first_index:
-                    patience = min(patience, limits.LOG_HOLD_SECONDS)
-                if now - member.linked_at >= patience:
+                    grace_period = min(grace_period, limits.LOG_HOLD_SECONDS)
+                if now - member.linked_at >= grace_period:
                     continue
             lowest = min(lowest, member.position)
         return lowest

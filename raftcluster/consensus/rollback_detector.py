@@ -113,7 +113,7 @@ class RollbackDetector:
         # Earliest time of the next save.
         self._save_at = float("-inf")
         # Ignore pre-votes until this deadline or until all voters have connected: one of them may know of a rollback.
-        self._roll_call_until = self._now() + limits.ROLL_CALL_SECONDS
+        self._await_voters_until = self._now() + limits.ROLL_CALL_SECONDS
         # An excluded node stops its replica immediately, but keeps notifying its peers until it fails at this time.
         self._stop_at = float("-inf")
         promised_index = max(self._saved_receipt.values(), default=0)
@@ -148,7 +148,7 @@ class RollbackDetector:
 
     def _is_awaiting_voters(self) -> bool:
         """Return True during the brief wait after startup for voters to connect, since one may know of a rollback."""
-        return self._now() < self._roll_call_until and "roll_call" not in self._disabled
+        return self._now() < self._await_voters_until and "roll_call" not in self._disabled
 
     def _admit(self) -> None:
         """Hand verified links to the replica, and withdraw those that are now barred."""
@@ -161,7 +161,7 @@ class RollbackDetector:
                 replica.link_up(peer)
                 self._receipt_index = self._start_index
         if replica.engine.others <= replica.guard.linked:
-            self._roll_call_until = float("-inf")
+            self._await_voters_until = float("-inf")
 
     def _send(self, peer: str) -> None:
         """Send our evidence to `peer`. If its send buffer is full, retry on the next step."""

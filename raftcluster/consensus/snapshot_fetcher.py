@@ -68,9 +68,9 @@ class SnapshotFetcher:
         self.no_room_until = 0.0
         """Time until which the node should not prompt the leader to repeat its offer."""
         # Free space at the start of the last snapshot that did not fit.
-        self._too_few_bytes = 0
-        # Until this time, fetch a snapshot only if clearly more than `_too_few_bytes` are free.
-        self._too_few_until = 0.0
+        self._shortage_free_bytes = 0
+        # Until this time, fetch a snapshot only if clearly more than `_shortage_free_bytes` are free.
+        self._shortage_until = 0.0
 
     def begin(self, peer: str, name: str, on_done: Callable[[bool], None]) -> None:
         """Start fetching and installing the snapshot of `peer`, unless the fetcher is backing off. Never blocks.
@@ -91,7 +91,7 @@ class SnapshotFetcher:
     def _run(self, peer: str, name: str, on_done: Callable[[bool], None]) -> None:
         try:
             free_bytes = shutil.disk_usage(self._spool.parent).free
-            self._check_room(free_bytes)
+            self._check_free_space(free_bytes)
             stream = self._open_stream(peer, "snapshot")
         except Exception as error:  # noqa: BLE001 - This node applies nothing until `on_done` is called.
             self._fail(name, error, on_done)
@@ -101,16 +101,16 @@ class SnapshotFetcher:
             self._log_failure(name, error)
             is_over_quota = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
             if isinstance(error, StorageFull) or is_over_quota:
-                self._note_too_few(free_bytes)
+                self._record_shortage(free_bytes)
 
         def on_fetched(is_installed: bool) -> None:
             self.progress = None
             if is_installed:
-                self._too_few_until = 0.0
+                self._shortage_until = 0.0
             else:
                 self._paused_until = self._clock() + PAUSE_SECONDS
                 if self._store.health == "full":  # There was space for the spool file, but not for the tables too.
-                    self._note_too_few(free_bytes)
+                    self._record_shortage(free_bytes)
             self._post(partial(on_done, is_installed))
             self._post(malloc.trim)  # When this runs, the replaced data is no longer held in memory.
 
@@ -118,20 +118,20 @@ class SnapshotFetcher:
         with closing(stream):
             snapshots.fetch(stream, self._spool, self._store, on_fetched, on_error=on_error, progress=self.progress)
 
-    def _check_room(self, free_bytes: int) -> None:
+    def _check_free_space(self, free_bytes: int) -> None:
         """Raise `StorageFull` if a snapshot is known not to fit into `free_bytes`."""
         needed = snapshots.reserved_bytes() + limits.SNAPSHOT_CHUNK_BYTES
-        if self._clock() < self._too_few_until:
-            needed = max(needed, self._too_few_bytes + limits.DISK_RESERVE_BYTES)
+        if self._clock() < self._shortage_until:
+            needed = max(needed, self._shortage_free_bytes + limits.DISK_RESERVE_BYTES)
         if free_bytes < needed:
             self.no_room_until = self._clock() + ASK_AGAIN_SECONDS
             folder = str(self._spool.parent)
             text = f"{folder} has {free_bytes // limits.MIB} MiB left, and it takes {needed // limits.MIB} MiB or more"
             raise StorageFull(text, subject=folder, remedy="free disk space; the node then catches up by itself")
 
-    def _note_too_few(self, free_bytes: int) -> None:
-        self._too_few_bytes = free_bytes
-        self._too_few_until = self._clock() + NO_ROOM_SECONDS
+    def _record_shortage(self, free_bytes: int) -> None:
+        self._shortage_free_bytes = free_bytes
+        self._shortage_until = self._clock() + NO_ROOM_SECONDS
 
     def _fail(self, name: str, error: Exception, on_done: Callable[[bool], None]) -> None:
         """Finish a fetch that failed before its stream was open."""

@@ -131,7 +131,7 @@ class TableComparer:
         dispatcher.handlers["digests"] = self._on_digests
         dispatcher.on_step.append(self._step)
         observer = replica.observer
-        self._former_on_applied = observer.on_applied
+        self._next_on_applied = observer.on_applied
         observer.on_applied = self._on_applied
         observer.on_written = self._on_written
         observer.on_snapshot = self._on_snapshot
@@ -139,7 +139,7 @@ class TableComparer:
     # Methods used on every node.
 
     def _on_applied(self, entry: Entry, machines: Collection[str]) -> None:
-        self._former_on_applied(entry, machines)
+        self._next_on_applied(entry, machines)
         self._answer(entry[INDEX])
 
     def _on_written(self, written: Mapping[str, Iterable[bytes]]) -> None:

@@ -58,14 +58,17 @@ def derive(timing: Timing, voters: int, round_trips: Mapping[str, float], to_lea
     majority = max(nearest_first[:quorum])
     majority_after_failure = max(nearest_first[: quorum + 1])
     # A nearby majority need not wait longer for a distant leader, because one of its voters would be a better leader.
-    patience = min(to_leader, majority)
+    election_rtt = min(to_leader, majority)
     far = {voter: seconds for voter, seconds in round_trips.items() if seconds >= majority + FAR_SECONDS}
     return Timeouts(
         majority_round_trip=majority,
         heartbeat=stretched(timing.heartbeat, HEARTBEAT, majority),
         far_voters=frozenset(far),
         far_heartbeat=stretched(timing.heartbeat, HEARTBEAT, min(far.values(), default=0.0)),
-        election=(stretched(timing.election_min, SILENCE, patience), stretched(timing.election_max, FAILURE, patience)),
+        election=(
+            stretched(timing.election_min, SILENCE, election_rtt),
+            stretched(timing.election_max, FAILURE, election_rtt),
+        ),
         campaign=(
             stretched(timing.election_min, ANSWER, majority_after_failure),
             stretched(timing.election_max, 2 * ANSWER, majority_after_failure),

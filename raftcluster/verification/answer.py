@@ -99,32 +99,32 @@ class Answer:
             case {"index": int(index)}:
                 self.index = index
             case {"table": str(table), "ranges": [*ranges]}:
-                self.tables.setdefault(table, []).extend(map(self._range, ranges))
+                self.tables.setdefault(table, []).extend(map(self._parse_range, ranges))
             case {"range": int(number), "rows": [*rows]}:
-                self.rows.setdefault(number, {}).update(map(self._row, rows))
+                self.rows.setdefault(number, {}).update(map(self._parse_row, rows))
             case {"entries": int(entries), "troubles": [*troubles], "more": int(more)}:
                 self.entries = entries
                 self.more = more
                 self.is_complete = True
-                self.troubles = [self._trouble(each) for each in troubles]
+                self.troubles = [self._parse_problem(each) for each in troubles]
             case _:
                 raise _malformed("answer")
 
-    def _range(self, value: Value) -> Range:
+    def _parse_range(self, value: Value) -> Range:
         match value:
             case [bytes() | None as last, int(rows), bytes(digest)] if rows >= 0 and len(digest) == DIGEST_BYTES:
                 self._count_bytes(len(last or b"") + DIGEST_BYTES)
                 return Range(last, rows, digest)
         raise _malformed("range")
 
-    def _row(self, value: Value) -> tuple[bytes, bytes]:
+    def _parse_row(self, value: Value) -> tuple[bytes, bytes]:
         match value:
             case [bytes(key), bytes(digest)] if len(digest) == ROW_DIGEST_BYTES:
                 self._count_bytes(len(key) + ROW_DIGEST_BYTES)
                 return key, digest
         raise _malformed("row")
 
-    def _trouble(self, value: Value) -> Trouble:
+    def _parse_problem(self, value: Value) -> Trouble:
         match value:
             case [str(where), bytes() | None as key, str(text)]:
                 self._count_bytes(len(where) + len(key or b"") + len(text))

@@ -148,7 +148,7 @@ def differing(answers: Sequence[Answer]) -> list[KeyRange]:
     """
     found = []
     for table in sorted({name for each in answers for name in each.tables}):
-        columns = [column for each in answers if _whole(column := each.ranges(table))]
+        columns = [column for each in answers if _is_complete(column := each.ranges(table))]
         if len(columns) < 2:
             continue
         shared = set.intersection(*({each.last for each in column} for column in columns))
@@ -166,8 +166,8 @@ def compare_tables(answers: Mapping[str, Answer], silent: Sequence[str]) -> list
     found = []
     for table in sorted({name for each in answers.values() for name in each.tables}):
         columns = {name: each.ranges(table) for name, each in answers.items()}
-        digests = {name: table_digest(column) for name, column in columns.items() if _whole(column)}
-        odd = _odd(digests)
+        digests = {name: table_digest(column) for name, column in columns.items() if _is_complete(column)}
+        odd = _outliers(digests)
         states = {name: EQUAL if name in digests else UNREADABLE for name in columns}
         states |= dict.fromkeys(odd, DIFFERENT) | dict.fromkeys(silent, SILENT)
         rows = max(sum(each.rows for each in column) for column in columns.values())
@@ -188,12 +188,12 @@ def compare_rows(wanted: Sequence[KeyRange], answers: Mapping[str, Answer], limi
             if horizons and key > min(horizons):
                 break
             digests = {name: None if key not in rows else rows[key].hex() for name, rows in columns.items()}
-            if odd := _odd(digests):
+            if odd := _outliers(digests):
                 found.append(RowFinding(each.table, key, digests, odd))
     return found
 
 
-def _whole(column: Sequence[Range]) -> bool:
+def _is_complete(column: Sequence[Range]) -> bool:
     return bool(column) and column[-1].last is None
 
 
@@ -206,7 +206,7 @@ def _cut(column: Sequence[Range], shared: set[bytes | None]) -> list[list[Range]
     return parts[:-1]
 
 
-def _odd(values: Mapping[str, str | None]) -> list[str]:
+def _outliers(values: Mapping[str, str | None]) -> list[str]:
     """Return the names whose value differs from the majority's.
 
     Return all names if there is no majority, and none if all values are equal.

@@ -70,7 +70,7 @@ class TableChecker:
         self._image = image
         self._log = log
         self._inspectors = inspectors
-        self._rest = rest
+        self._sleep = rest
         self._armed: dict[bytes, SimpleQueue[Image | RaftclusterError]] = {}
 
     def on_applied(self, index: int) -> None:
@@ -108,15 +108,15 @@ class TableChecker:
         try:
             yield {"index": image.index}
             if wanted is None:
-                yield from check_image(image, self._log.scrub, self._inspectors, self._rest)
+                yield from check_image(image, self._log.scrub, self._inspectors, self._sleep)
             else:
-                yield from _wanted_rows(image, wanted, self._rest)
+                yield from _wanted_rows(image, wanted, self._sleep)
         finally:
             image.close()
 
     def _wait(self, box: SimpleQueue[Image | RaftclusterError], end: float) -> Image:
         while (left := end - time.monotonic()) > 0:
-            self._rest(0.0)
+            self._sleep(0.0)
             try:
                 found = get_within(box, min(left, PIECE_SECONDS))
             except Empty:
