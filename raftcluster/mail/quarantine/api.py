@@ -523,9 +523,8 @@ class Quarantine:
         or the claim expires. Of two concurrent releases, only one delivers. But if a node crashes between the server's
         answer and that commit, a later release delivers the message a second time.
 
-        An error does not always mean that nothing was delivered. `OutcomeUnknown` leaves that open, and
-        `UnknownMessage` or `Unavailable` can also be raised after a successful delivery, when the call reads the
-        recipient's new state. After the other errors listed below, this call has delivered nothing.
+        After `OutcomeUnknown`, the message may have been delivered. After the other errors listed below, this call has
+        delivered nothing.
 
         Args:
             id: The id of the message.
@@ -538,11 +537,12 @@ class Quarantine:
             deadline: The timeout for acquiring the claim, in seconds.
 
         Returns:
-            The new state of the recipient.
+            The new state of the recipient. If that cannot be read after the delivery, for example because the message
+            was removed in the meantime, the result describes this call's delivery.
 
         Raises:
             OutcomeUnknown: The claim or the delivery may have happened; the error message says which.
-            UnknownMessage: The quarantine holds no such message, or the message was removed during this call.
+            UnknownMessage: The quarantine holds no such message.
             NoSuchRecipient: The message has no recipient with this number.
             Tampered: The record or the message differs from what was captured.
             Claimed: Another caller is delivering the message to this recipient.

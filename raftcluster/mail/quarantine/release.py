@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Host
@@ -130,7 +130,17 @@ class Releaser:
             raise
         if not self._finish([ident, number, token, True, cut(said), author, self._host.name], end):
             log.warning("message %s, recipient %d: delivered here, and by another claim as well", ident.hex(), number)
-        return recipient_state(recipient, self._read_release(ident, number))
+        expected = last._replace(
+            state="delivered",
+            node=self._host.name,
+            author=author,
+            since=time.time_ns() // 1_000_000,
+            until=0,
+            claims=last.claims + 1,
+            deliveries=last.deliveries + 1,
+            detail=cut(said),
+        )
+        return recipient_state(recipient, self._read_after_delivery(ident, fallback=expected))
 
     def _claim(self, command: Sequence[Value], deadline: float) -> int:
         try:
@@ -179,15 +189,15 @@ class Releaser:
             with exempt_from_once():
                 return self._release(id, number, author, again, claim, core_limits.CALL_SECONDS, self._delivery_alone)
 
-        def read(tables: ReadTables, now: int) -> HeldMessage:
+        def read(tables: ReadTables, now: int) -> tuple[HeldMessage, Release]:
             message = read_message(tables, now, ident)
             last = read_release(tables, message, number)
             if not again:
                 _check_unreleased(message, last, now)
-            return message
+            return message, last
 
         with self._alone.exclusive(ident, number, again=again):
-            message = self._host.query(NAME, read)
+            message, last = self._host.query(NAME, read)
             self._attachment.check_seal(message)
             body = self._attachment.read_body(message.content)
             recipient = message.envelope.recipients[number - 1]
@@ -196,7 +206,8 @@ class Releaser:
                 self._delivery_alone(message), message.envelope, recipient, body, lambda: end - _boot_seconds()
             )
             self._alone.deliver(ident, number, author, send)
-            return recipient_state(recipient, self._alone.with_notes(ident, self._read_release(ident, number)))
+            recorded = self._read_after_delivery(ident, fallback=last)
+            return recipient_state(recipient, self._alone.with_notes(ident, recorded))
 
     def _delivery_alone(self, message: HeldMessage) -> Deliver:
         """Return the usual delivery, or this host's own if the usual one needs a host that is down."""
@@ -214,10 +225,18 @@ class Releaser:
             return False
         return True
 
-    def _read_release(self, ident: bytes, number: int) -> Release:
-        return self._host.query(
-            NAME, lambda tables, now: read_release(tables, read_message(tables, now, ident), number)
-        )
+    def _read_after_delivery(self, ident: bytes, fallback: Release) -> Release:
+        """Return the recorded state of a release, or `fallback` if the message is gone or the node does not answer.
+
+        The message was delivered, so an error here would make the caller believe that the release failed.
+        """
+        try:
+            return self._host.query(
+                NAME, lambda tables, now: read_release(tables, read_message(tables, now, ident), fallback.number)
+            )
+        except RaftclusterError as error:
+            log.debug("message %s was delivered, but its new state cannot be read: %s", ident.hex(), error)
+            return fallback
 
     def close(self) -> None:
         """Stop retrying the proposals of outcomes."""

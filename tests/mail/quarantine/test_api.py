@@ -9,7 +9,8 @@ import io
 import logging
 import threading
 from collections.abc import Callable
-from typing import Any, BinaryIO
+from contextlib import closing
+from typing import Any, BinaryIO, cast
 
 import pytest
 
@@ -17,6 +18,7 @@ from raftcluster import codec, once
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.mail.quarantine import limits as quarantine_limits
+from raftcluster.mail.quarantine.alone import AloneReleases
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import (
@@ -30,7 +32,8 @@ from raftcluster.mail.quarantine.machine import (
     Tampered,
     UnknownMessage,
 )
-from tests.support.local_host import LocalHost
+from raftcluster.storage.local import LocalStore
+from tests.support.local_host import LocalHost, MemoryRows
 
 KEY = b"a key that is nowhere but here.."
 MESSAGE = b"To: other@example.com\r\nResent-To: x@example.com\r\n\r\nhello\r\n"
@@ -39,11 +42,11 @@ MESSAGE = b"To: other@example.com\r\nResent-To: x@example.com\r\n\r\nhello\r\n"
 class Product:
     """A mail product on one host that stores messages and records deliveries."""
 
-    def __init__(self, host: LocalHost, key: bytes | list[bytes] = KEY) -> None:
+    def __init__(self, host: LocalHost, key: bytes | list[bytes] = KEY, alone: AloneReleases | None = None) -> None:
         self.store = {"ref/1": MESSAGE}
         self.delivered: list[tuple[bytes, bytes]] = []
         self.on_delivery: Callable[[], str] = lambda: "250 taken"
-        self.quarantine = Quarantine(host)
+        self.quarantine = Quarantine(host, alone=alone)
         self.quarantine.attach(key, self.open, self.deliver)
 
     def open(self, reference: str) -> BinaryIO:
@@ -370,6 +373,38 @@ def test_an_outcome_that_is_never_committed_raises_outcome_unknown(host: LocalHo
         product.quarantine.release(ident, 1)
     host.failure = None
     assert product.quarantine.show(ident).recipients[0].state == "claimed"
+
+
+@pytest.mark.parametrize("fault", ["the message expires", "the node stops answering"])
+@pytest.mark.parametrize("call", ["release", "release_many", "release_alone"])
+def test_a_delivery_is_reported_even_if_the_new_state_cannot_be_read(
+    host: LocalHost, monkeypatch: pytest.MonkeyPatch, call: str, fault: str
+) -> None:
+    def unavailable(*arguments: Any, **options: Any) -> None:
+        raise Unavailable("the node does not answer")
+
+    def accept(envelope: Envelope, to: Recipient, message: bytes, left: Callable[[], float]) -> str:
+        product.delivered.append((to.address, message))
+        if fault == "the message expires":
+            host.now += 3_600_000
+        else:
+            monkeypatch.setattr(host, "query", unavailable)
+        return "250 taken"
+
+    with closing(AloneReleases(host, cast(LocalStore, MemoryRows()), lambda name: None)) as alone:
+        product = Product(host, alone=alone)
+        product.quarantine.attach(KEY, product.open, accept)
+        ident = product.capture(lifetime=60.0)
+        if call == "release_many":
+            (outcome,) = product.quarantine.release_many([ident], recipient="box@example.test")
+            assert (outcome.outcome, outcome.detail) == ("delivered", "250 taken")
+        else:
+            if call == "release_alone":
+                host.failure = Unavailable("no leader")
+            done = getattr(product.quarantine, call)(ident, 1, author="root")
+            assert (done.state, done.deliveries, done.author, done.node) == ("delivered", 1, "root", host.name)
+            assert done.detail.endswith("250 taken")
+    assert product.delivered == [(b"box@example.test", MESSAGE)]
 
 
 def test_from_asyncio(product: Product) -> None:
