@@ -127,7 +127,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.mail.report.rows import GreylistReport as GreylistReport
     from raftcluster.mail.report.tables import report_tables as report_tables
     from raftcluster.internal.retries.request_ids import once as once
-    from raftcluster.server.call_server import WorkerServer as WorkerServer
+    from raftcluster.server.worker_server import WorkerServer as WorkerServer
     from raftcluster.assembly.service import Service as Service
     from raftcluster.assembly.monitoring_files import alert_rules as alert_rules, dashboard as dashboard
     from raftcluster.assembly.worker import Worker as Worker
@@ -192,7 +192,7 @@ _HOMES: typing.Final = {
     "raftcluster.assembly.service": "Service",
     "raftcluster.assembly.monitoring_files": "alert_rules dashboard",
     "raftcluster.assembly.worker": "Worker",
-    "raftcluster.server.call_server": "WorkerServer",
+    "raftcluster.server.worker_server": "WorkerServer",
     "raftcluster.transport.interpreter": "set_interpreter",
 }
 """Maps each module to the public names that it defines. They are imported lazily, on first use."""

@@ -248,7 +248,8 @@ PARTS = {
 INTERNAL = {
     "objects.Replicated": "apply tick",
     "Migration": "latest name feature",
-    "Node": "facts objects mesh backups verification backup_content bury",
+    "Node": "facts objects mesh backups verification backup_content bury directory extensions own_vote supervision "
+    "teardown",
     "Worker": "connection release patience result error outgoing know request stream greylist config",
     "Client": "connection release patience result error outgoing know request stream",
     "WorkerServer": "speaks_first streams threads about facts author opened refusal closed asked trouble",

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 FORMER: Final = {
     "raftcluster.control.client": "raftcluster.assembly.client",
-    "raftcluster.control.server": "raftcluster.server.call_server",
+    "raftcluster.control.server": "raftcluster.server.control_server",
     "raftcluster.discovery.candidate": "raftcluster.hosts.discovery.candidate",
     "raftcluster.discovery.domain": "raftcluster.hosts.discovery.dns_records",
     "raftcluster.discovery.inquiry": "raftcluster.hosts.discovery.provider",

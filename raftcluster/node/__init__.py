@@ -1,7 +1,8 @@
 """A running node: this package builds the node's components, starts them in order, and shuts them down.
 
-Start reading at `CoreNode.__init__` in `node`, which lists the startup steps. The rest of that class is the API that
-applications call. The components themselves, such as consensus and membership, live in their own packages.
+Start reading at `CoreNode.__init__` in `node`, which lists the startup steps. Its base class in `api` has the calls
+that applications make, and `readiness` waits until the node has caught up. The components themselves, such as consensus
+and membership, live in their own packages.
 
 These modules build the node:
 
@@ -24,6 +25,5 @@ These modules keep the operator informed:
 
 * `status` describes this node, and `overview` collects the status of all members.
 * `auditor` records events, and `change_feed` supplies the events that come from audit trails.
-* `audit_log` reads the latest changes, with their authors and reasons.
 * `alarms` detects and announces the conditions that need an operator.
 """

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
 from raftcluster.membership.state.tables import ClusterView
@@ -92,3 +93,15 @@ class LeaderView:
                 self.changed.clear()
         except RaftclusterError as error:
             log.info("leadership was not handed over: %s", error)
+
+
+def match_indexes(replica: Replica) -> dict[str, int]:
+    """Return the index of the last entry that each voter and each linked peer has stored.
+
+    Only the leader knows these indexes, so the result is empty on any other node. Runs on the tick thread.
+    """
+    engine = replica.engine
+    if not engine.is_leader:
+        return {}
+    indexes = {peer: engine.match_index(peer) for peer in engine.others | replica.guard.linked}
+    return {peer: index for peer, index in indexes.items() if index is not None}

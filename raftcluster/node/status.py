@@ -1,16 +1,105 @@
-"""Builds the parts of `Node.status` that describe the replica and the members, as plain values."""
+"""Assembles the result of `Node.status` from the node's components, as plain values."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import Any, cast
 
+from raftcluster.config.api import Config
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.replica import Replica
-from raftcluster.errors import RaftclusterError
+from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.lifecycle.machine_set import MachineSet
+from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.reporting.two_hosts import two_hosts_note
 from raftcluster.membership.state.records import Member
-from raftcluster.status import MemberRow, ReplicaStatus, Role
+from raftcluster.node.alarms.monitor import AlarmMonitor
+from raftcluster.node.arbiter import arbiters
+from raftcluster.node.extensions import Extensions
+from raftcluster.node.leader_view import match_indexes
+from raftcluster.node.membership import NodeMembership
+from raftcluster.node.replication import Replication
+from raftcluster.status import MemberRow, NodeStatus, ReplicaStatus, Role
 from raftcluster.transport.ports import LinkInfo
+
+
+class StatusReader:
+    """The implementation of `Node.status`."""
+
+    def __init__(
+        self,
+        facts: dict[str, Any],
+        replication: Replication,
+        machines: MachineSet,
+        config: Config,
+        membership: NodeMembership,
+        monitor: AlarmMonitor,
+        extensions: Extensions,
+    ) -> None:
+        self._facts = facts
+        self._replication = replication
+        self._machines = machines
+        self._config = config
+        self._membership = membership
+        self._monitor = monitor
+        self._extensions = extensions
+        self._runtime = replication.runtime
+        self._mesh = replication.mesh
+
+    def read(self) -> NodeStatus:
+        """Return the node's current status. See `Node.status` for the errors."""
+        try:
+            return self._assemble()
+        except Unavailable as error:
+            if holdup := self._machines.watch.holdup():
+                raise Unavailable(
+                    holdup, subject=self._runtime.name, remedy="correct it in the embedding program"
+                ) from error
+            raise
+
+    def _assemble(self) -> NodeStatus:
+        # All tables are read in one call, because waking the tick thread costs more than these reads.
+        own, matched, config_revision, config_applied, members, preferred = self._runtime.call(
+            lambda replica: (
+                node_status(replica, self._facts, self._runtime.failure),
+                match_indexes(replica),
+                self._config.revision(),
+                self._config.reports(),
+                self._membership.members.list(),
+                self._membership.members.preferred(),
+            )
+        )
+        names = {each.node_id: each.name for each in members}
+        links = self._mesh.links()
+        warnings = self._extensions.warnings()
+        if names.get(self._runtime.id, self._runtime.name) != self._runtime.name:
+            warnings.append(f"this node was renamed to {names[self._runtime.id]}: restart it")
+        arbiter_ids = arbiters(self._mesh, self._facts)
+        voters = sum(each.role == "voter" for each in members)
+        for member in members:
+            if member.name in preferred and (member.node_id in arbiter_ids or member.role == "observer"):
+                warnings.append(f"{member.name} is preferred, but arbiters and observers do not lead: prefer another")
+        rows = [member_row(each, links.get(each.node_id), own, matched.get(each.node_id)) for each in members]
+        status: NodeStatus = {
+            **own,
+            "config_revision": config_revision,
+            "config_applied": config_applied,
+            "warnings": warnings,
+            "cluster": self._facts["cluster"],
+            "mail": has_mail(self._facts),
+            "two_hosts": two_hosts_note(has_mail=has_mail(self._facts)) if voters == 2 else "",
+            "schemas": dict(self._replication.migrator.schemas),
+            "copies": self._replication.copies(),
+            "arbiters": sorted(names.get(each, each) for each in arbiter_ids),
+            "preferred": preferred,
+            **self._monitor.status(),
+            **self._membership.status(),
+            "members": rows,
+            "next_step": None,
+        }
+        status["next_step"] = self._monitor.next_step(status)
+        added = {key: value for key, value in self._extensions.status().items() if key not in status}
+        return cast(NodeStatus, {**status, **added})
 
 
 def node_status(replica: Replica, facts: Mapping[str, Any], failure: RaftclusterError | None) -> ReplicaStatus:
@@ -41,18 +130,6 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
         "storage": replica.health,
         "failure": None if failure is None else str(failure),
     }
-
-
-def match_indexes(replica: Replica) -> dict[str, int]:
-    """Return the index of the last entry that each voter and each linked peer has stored.
-
-    Only the leader knows these indexes, so the result is empty on any other node. Runs on the tick thread.
-    """
-    engine = replica.engine
-    if not engine.is_leader:
-        return {}
-    indexes = {peer: engine.match_index(peer) for peer in engine.others | replica.guard.linked}
-    return {peer: index for peer, index in indexes.items() if index is not None}
 
 
 def member_row(member: Member, link: LinkInfo | None, own: ReplicaStatus, match: int | None) -> MemberRow:

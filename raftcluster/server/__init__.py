@@ -3,6 +3,7 @@
 They are independent of any extension's features. Start reading at `service`, which starts them. A call travels from
 `admin` (for administrators) or `worker` through `raftcluster.calls` to the socket, where `client_connection` reads it
 and `call_server` executes it. It may first wait in a `call_queue`, or be answered from the `config_cache`.
+`control_server` and `worker_server` specialize that server for each socket, and `streams` sends streamed results.
 
 Two rules apply throughout:
 

@@ -1,4 +1,4 @@
-"""The sockets through which other processes on the host call the node: the control socket and the worker socket.
+"""The base class of the control socket and the worker socket, through which other processes on the host call the node.
 
 One thread runs an asyncio loop that serves the connections. How a call is executed depends on its kind:
 
@@ -29,15 +29,12 @@ import shlex
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
-from dataclasses import replace
 from functools import cached_property, partial
-from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftcluster.calls.call import Call, Right, Shortcut
-from raftcluster.calls.items import Items
+from raftcluster.calls.call import Call, Shortcut
 from raftcluster.calls.mail_calls import mail_feature_of
 from raftcluster.calls.protocol import (
     END,
@@ -67,22 +64,21 @@ from raftcluster.internal import limits
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.concurrency.threads import ThreadPool
-from raftcluster.internal.host import Consistency
+from raftcluster.internal.former_names import load
 from raftcluster.internal.retries.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.waiting.aio import (
-    AsyncIteration,
     LoopThread,
     Mailbox,
     repeat,
     watch_loop,
 )
-from raftcluster.leases import machine as lease
-from raftcluster.server import access, admin, api, large_frames, open_files
+from raftcluster.server import admin, api, large_frames, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
 from raftcluster.server.config_cache import CacheKey, ConfigCache
 from raftcluster.server.key_rights import KeyRights, RestrictedConfig, RestrictedOwner
 from raftcluster.server.large_frames import LargeFrame, RefusedCall
+from raftcluster.server.streams import Answer, LoopStream, ThreadStream
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
@@ -125,8 +121,6 @@ LOOP_ROWS: Final = 4_096
 Greylist checks queue up behind these queries on the tick thread, where each row takes a few microseconds.
 """
 SWEEP_SECONDS: Final = 1.0
-
-_MORE_FILES: Final = "close some workers, or raise the node's limit of open files with LimitNOFILE= or ulimit -n"
 
 
 class OfferedCall(NamedTuple):
@@ -431,7 +425,7 @@ class CallServer:
         self._job.note_failure(error)
         self._last_result = object()  # Invalidate the cache: only a freshly packed result counts as a success.
 
-    def _post(self, connection: ClientConnection, number: int, answer: _Answer) -> None:
+    def _post(self, connection: ClientConnection, number: int, answer: Answer) -> None:
         """Queue an answer for the loop to send. May be called from any thread."""
         self._mailbox.put(connection, number, None, answer, None)
 
@@ -443,7 +437,7 @@ class CallServer:
         result: Any,
         error: RaftclusterError | None,
     ) -> None:
-        """Send an item from the mailbox to its client: a shortcut's result or error, or else an `_Answer`."""
+        """Send an item from the mailbox to its client: a shortcut's result or error, or else an `Answer`."""
         if shortcut is None:
             connection.send(number, result.kind, result.value)
             if result.frees is not None:
@@ -466,7 +460,7 @@ class CallServer:
 
     def _propose(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         def on_result(value: Value, error: RaftclusterError | None) -> None:
-            answer = _Answer(VALUE, value) if error is None else _Answer(ERROR, describe(error))
+            answer = Answer(VALUE, value) if error is None else Answer(ERROR, describe(error))
             self._post(connection, message.number, answer)
 
         ident, first_index = split_id(message.id)
@@ -491,9 +485,9 @@ class CallServer:
                     value = self._run(
                         message.method, lambda: run_repetition(first_index, lambda: plain(work(**shortened)))
                     )
-                answer = _Answer(VALUE, value, queue, key)
+                answer = Answer(VALUE, value, queue, key)
             except RaftclusterError as error:
-                answer = _Answer(ERROR, describe(error), queue)
+                answer = Answer(ERROR, describe(error), queue)
             self._post(connection, message.number, answer)
 
         def begin(waited: float) -> None:
@@ -544,7 +538,7 @@ class CallServer:
         if len(connection.streams) >= WORKER_LOOP_STREAMS:
             text = f"more than {WORKER_LOOP_STREAMS} streams of one client"
             raise Unavailable(text, subject=message.method, remedy="end some")
-        stream = _LoopStream(self._run(message.method, work), partial(connection.send, message.number))
+        stream = LoopStream(self._run(message.method, work), partial(connection.send, message.number))
         connection.streams[message.number] = stream.on_read
         self._start_task(connection, message, stream.run)
 
@@ -580,7 +574,7 @@ class CallServer:
 
         def begin(waited: float) -> None:
             send = partial(self._post, connection, message.number)
-            stream = _ServedStream(partial(self._run, message.method), work, send, queue)
+            stream = ThreadStream(partial(self._run, message.method), work, send, queue)
             threading.Thread(target=stream.run, name=f"{self._name}-stream", daemon=True).start()
             connection.streams[message.number] = stream.on_read  # Its first item comes later, through the mailbox.
 
@@ -644,7 +638,7 @@ class CallServer:
             if group is not None:
                 os.chown(path, -1, group)
         except PermissionError as error:
-            user = _user_name(os.geteuid())
+            user = user_name(os.geteuid())
             text = f"cannot give {self.path} to the group {self._group}: {user} is not in it"
             raise MissingPrivilege(
                 text, subject=self.path, remedy=shlex.join(["usermod", "-aG", str(self._group), str(user)])
@@ -697,164 +691,12 @@ class CallServer:
             connection.close()
 
 
-class ControlServer(CallServer):
-    """The control socket, for administrators: the node's owner and root. `Client` is the client side."""
-
-    speaks_first = False
-    frame_bytes = limits.FRAME_BYTES
-    streams = 16
-    connections = 64
-    threads = 8
-    _can_streams_wait = False  # An administrator's streams are long-lived, so excess ones are refused immediately.
-
-    def __init__(
-        self, node: Any, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
-    ) -> None:
-        """Set up the server. The socket is not created until `start` is called.
-
-        Args:
-            node: The node that executes the calls.
-            path: The path of the socket.
-            extra: Returns additional keys for `status`, such as the addresses and counters of other sockets.
-        """
-
-        def status(node: Any) -> Value:
-            return {**node.status(), **extra()}
-
-        def watch(node: Any, *, every: float = 1.0) -> admin.StatusWatch:
-            return admin.StatusWatch(lambda: status(node), every)
-
-        calls = offered_calls(node)
-        for name, run in (("status", status), ("status.watch", watch)):
-            calls[name] = OfferedCall(replace(calls[name].call, run=run), node)
-        super().__init__(node, path, calls, "control")
-
-
-class GroupServer(ControlServer):
-    """A control socket for a group, limited to the calls that one of `access.RIGHTS` permits."""
-
-    def __init__(
-        self, node: Any, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]
-    ) -> None:
-        super().__init__(node, access.group_socket(directory, right), extra)
-        self._directory = directory
-        self._right: Right = right
-        self._group = int(group) if str(group).isdecimal() else group
-
-    async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
-        # The execute bits are never removed, so that the group can tell a stopped node from a missing permission. They
-        # do not make any file readable.
-        grant = self._directory.stat().st_mode | 0o011
-        await super()._open(loop)
-        self._directory.chmod(grant)
-
-    def author(self, connection: ClientConnection) -> str:
-        """Return the name of the client's user, as identified by the kernel."""
-        return _user_name(connection.user)
-
-    def _is_trusted(self, connection: ClientConnection) -> bool:
-        return False
-
-    def _may_call(self, name: str) -> bool:
-        return name in self._calls and self._calls[name].call.is_open_to(self._right)
-
-    def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
-        return self.author(connection)
-
-    def _find(self, message: CallRequest) -> OfferedCall:
-        offered = super()._find(message)
-        if not self._may_call(message.method):
-            text = f"the {self._right} group may not call {message.method}"
-            raise MissingPrivilege(text, subject=message.method, remedy="run it with sudo")
-        return offered
-
-    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
-        if isinstance(message.arguments, dict):
-            message.arguments.pop("author", None)
-        work = super()._bind(offered, message, connection)
-        redact = offered.call.redact
-        if self._right == "read" and redact is not None:
-            return lambda **changed: redact(work(**changed))
-        return work
-
-
-def _user_name(user: int) -> str:
+def user_name(user: int) -> str:
+    """Return the login name for a user id, or "uid N" if there is none."""
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:
         return f"uid {user}"
-
-
-class WorkerServer(CallServer):
-    """The socket through which an application's other processes call its node. `Worker` is the client side.
-
-    The socket's mode is 0600, or 0660 with a `group`. The kernel reports each client's user id, which becomes the
-    author of the client's changes. If a user other than root and the node's own user names an author, the user id is
-    recorded next to that name.
-    """
-
-    _is_in_data_directory = False
-
-    def __init__(
-        self,
-        node: Any,
-        path: str | os.PathLike[str],
-        *,
-        group: str | int | None = None,
-        users: Collection[int] | None = None,
-    ) -> None:
-        """Set up the server. The socket is not created until `start` is called.
-
-        Args:
-            node: The node that executes the calls.
-            path: The path of the socket.
-            group: The name or id of a group that may connect, in addition to the owner and root.
-            users: If given, only clients with these user ids are served.
-        """
-        calls = {name: offered for name, offered in offered_calls(node).items() if offered.call.workers}
-        calls |= {call.name: OfferedCall(call, node) for call in CALLS_0_1}
-        super().__init__(node, path, calls, "workers", group)
-        self._users = users
-
-    def facts(self) -> dict[str, Value]:
-        """Return the facts about the node, including those that its extensions provide to workers."""
-        return {**self._node.extensions.worker_facts(), **super().facts()}
-
-    def refusal(self, connection: ClientConnection) -> RaftclusterError | None:
-        """Return the reason to refuse the client, or None. This also refuses users who are not in `users`."""
-        if self._users is None or connection.user in self._users:
-            return self._lack_of_room(connection)
-        text = f"user {connection.user} may not ask this node"
-        self.trouble("refused", text)
-        return MissingPrivilege(text, subject=self.path, remedy="have the node's process allow this user")
-
-    def author(self, connection: ClientConnection) -> str:
-        """Return the client's user id."""
-        return f"uid {connection.user}"
-
-    def _lack_of_room(self, connection: ClientConnection) -> Unavailable | None:
-        """Return the error for a connection that exceeds the limit, or None if there is capacity for it."""
-        count = len(self._connections)
-        if count <= self.connections:
-            return None
-        text = f"more than {count - 1} connections of workers; the newest is refused"
-        if self.connections != WORKER_CONNECTIONS:  # The application has set its own limit.
-            return self._alarmed(text, "close some workers, or raise WorkerServer.connections")
-        if not open_files.has_room(count, connection.descriptor):
-            open_files.raise_file_limit()  # Leave the application's file limit alone until more is needed.
-        if open_files.has_room(count, connection.descriptor):
-            return None
-        return self._alarmed(f"{text}, because the node may open only {open_files.file_limit()} files", _MORE_FILES)
-
-    def _on_failed_accept(self, text: str) -> None:
-        self._alarmed(text, _MORE_FILES)
-
-    def _alarmed(self, text: str, remedy: str) -> Unavailable:
-        """Raise the alarm about a refused worker, and return the error for that worker."""
-        error = Unavailable(text, subject=self.path, remedy=remedy)
-        self.trouble("refused", str(error))
-        self._supervision.note_refused_worker(str(error))
-        return error
 
 
 def _deadline(call: Call, message: CallRequest) -> float | None:
@@ -863,27 +705,6 @@ def _deadline(call: Call, message: CallRequest) -> float | None:
     if call.repeatable and type(given) in (int, float) and given > 0:
         return float(given)
     return call.seconds
-
-
-def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Value) -> Value:
-    wanted = [table, read["key"]] if "key" in read else [table, read["start"], read["stop"], read["limit"]]
-    now, rows = api.QUERY.method(node)(machine=lease.NAME, reads=[wanted], consistency=consistency)
-    return [now, rows[0]]
-
-
-CALLS_0_1: Final = [Call(name, run=_lease_rows) for name in ("lease.get", "lease.scan")]
-"""The calls that workers of release 0.1 make instead of `query`."""
-
-
-class _Answer(NamedTuple):
-    """A message that another thread passes to the event loop, to be sent to a client."""
-
-    kind: int
-    value: Value
-    frees: CallQueue | None = None
-    """If this is the last message of a call, the queue in which the call's slot is released."""
-    key: CacheKey | None = None
-    """The key under which to cache the value, if any."""
 
 
 class _Queues(NamedTuple):
@@ -895,88 +716,6 @@ class _Queues(NamedTuple):
     other_streams: CallQueue
 
 
-class _ServedStream:
-    """Iterates over a stream on a thread, staying at most `WORKER_WINDOW` items ahead of the client."""
-
-    def __init__(
-        self,
-        call: Callable[[Callable[[], Any]], Any],
-        work: Callable[[], Any],
-        send: Callable[[_Answer], None],
-        queue: CallQueue,
-    ) -> None:
-        """Set up the stream that `work` opens. Opening it and fetching each item both run through `call`."""
-        self._call = call
-        self._work = work
-        self._queue = queue
-        self._send = send
-        self._window = threading.Semaphore(limits.WORKER_WINDOW)
-        self._unread = 0
-        self._is_cancelled = False
-        self._items: Any = None
-        self._lock = threading.Lock()
-
-    def on_read(self, count: int) -> None:
-        """Record that the client has read `count` items; 0 cancels the stream. Called on the loop's thread."""
-        with self._lock:
-            count = min(count, self._unread)
-            self._unread -= count
-            if count == 0:
-                self._is_cancelled = True
-                if self._items is not None:
-                    self._items.close()
-        self._window.release(count or 1)
-
-    def run(self) -> None:
-        """Send the items until the stream ends. Runs on the stream's thread."""
-        try:
-            found = self._call(self._work)
-            is_closable = hasattr(found, "__next__") and hasattr(found, "close") and not inspect.isgenerator(found)
-            items = found if is_closable else self._call(partial(Items, found))
-            with self._lock:
-                self._items = items
-            while True:
-                self._window.acquire()
-                if self._is_cancelled:
-                    items.close()
-                item = self._call(lambda: plain(next(items, None)))
-                if item is None:
-                    break
-                with self._lock:
-                    self._unread += 1
-                self._send(_Answer(ITEM, item))
-            self._send(_Answer(END, None, self._queue))
-        except RaftclusterError as error:
-            self._send(_Answer(ERROR, describe(error), self._queue))
-
-
-class _LoopStream:
-    """Iterates over a stream in a task, at most `WORKER_WINDOW` items ahead of the client. Loop thread only."""
-
-    def __init__(self, items: AsyncIteration[Any], send: Callable[[int, Value], None]) -> None:
-        self._items = items
-        self._send = send
-        self._unread = 0
-        self._has_room = asyncio.Event()
-
-    def on_read(self, count: int) -> None:
-        """Record that the client has read `count` items; 0 cancels the stream."""
-        self._unread = max(0, self._unread - count)
-        if count == 0:
-            self._items.close()
-        self._has_room.set()
-
-    async def run(self) -> None:
-        """Send the items until the stream ends."""
-        async for item in self._items:
-            self._unread += 1
-            self._send(ITEM, plain(item))
-            if self._unread >= limits.WORKER_WINDOW:
-                self._has_room.clear()
-                await self._has_room.wait()
-        self._send(END, None)
-
-
 def _refusal(error: OSError | KeyError, path: str) -> Refusal:
     if isinstance(error, KeyError):
         return Refusal(f"cannot listen at {path}: {error.args[0]}", subject=path, remedy="name a group that exists")
@@ -986,3 +725,14 @@ def _refusal(error: OSError | KeyError, path: str) -> Refusal:
     if error.errno in (errno.EACCES, errno.EPERM):
         return MissingPrivilege(text, subject=path, remedy="choose a folder that this user may write to")
     return Refusal(text, subject=path)
+
+
+if not TYPE_CHECKING:  # With `__getattr__`, type checkers would accept any name.
+
+    def __getattr__(name: str) -> Any:
+        """Provide the servers that earlier releases defined in this module."""
+        if name in ("ControlServer", "GroupServer"):
+            return getattr(load("raftcluster.server.control_server"), name)
+        if name == "WorkerServer":
+            return load("raftcluster.server.worker_server").WorkerServer
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

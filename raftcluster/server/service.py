@@ -26,10 +26,11 @@ from raftcluster.lifecycle.forming.roster import Roster
 from raftcluster.lifecycle.last_failure import forget_failure, note_failure, noting_failure
 from raftcluster.node.node import PROMOTION_SECONDS, CoreNode
 from raftcluster.server.access import CONTROL, group_socket
-from raftcluster.server.call_server import CallServer, ControlServer, GroupServer, WorkerServer
+from raftcluster.server.call_server import CallServer
+from raftcluster.server.control_server import ControlServer, GroupServer, WaitingServer
 from raftcluster.server.open_files import raise_file_limit
 from raftcluster.server.supervisor import Supervisor
-from raftcluster.server.waiting import WaitingServer
+from raftcluster.server.worker_server import WorkerServer
 from raftcluster.status import NodeStatus, OptionalStatus
 
 if TYPE_CHECKING:

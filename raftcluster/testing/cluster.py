@@ -31,7 +31,7 @@ from raftcluster.membership.joining import creation
 from raftcluster.migration import Migration
 from raftcluster.node.surroundings import Surroundings
 from raftcluster.objects import Replicated
-from raftcluster.server.call_server import WorkerServer
+from raftcluster.server.worker_server import WorkerServer
 from raftcluster.testing.agreement import ReplicasDiffer, differences, exclusions
 from raftcluster.testing.node import ControlledNode, sign_in_process
 from raftcluster.testing.recording import NodeRecorder

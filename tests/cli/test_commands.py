@@ -25,7 +25,7 @@ from raftcluster.errors import OutcomeUnknown, StorageFull, Unavailable
 from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.membership.joining.creation import init
 from raftcluster.membership.state.tables import ClusterView
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.local_node import LocalNode
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

@@ -20,7 +20,7 @@ from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
 from raftcluster.mail.greylist import limits as greylist_limits
 from raftcluster.membership.joining.join import BUNDLE
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import Cluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

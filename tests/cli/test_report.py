@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 
 import raftcluster
 from raftcluster.cli.main import main
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 

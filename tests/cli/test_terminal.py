@@ -11,7 +11,7 @@ from contextlib import closing, redirect_stderr, redirect_stdout, suppress
 import pytest
 
 from raftcluster.cli.main import main
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.checkout import ROOT
 from tests.support.commands import run

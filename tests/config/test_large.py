@@ -24,7 +24,7 @@ from raftcluster.config.blobs import parts_of, read_blob
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 

@@ -16,7 +16,7 @@ import raftcluster
 from examples import watchdog
 from examples.watchdog import Jobs, Watchdog
 from raftcluster import Client, Migration, Node, NodeHealth, Rejected
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support import python_pages
 from tests.support.checkout import ROOT

@@ -10,6 +10,7 @@ import raftcluster
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.maillog.api import MailLog
+from raftcluster.node.api import NodeApi
 from raftcluster.node.node import CoreNode
 from raftcluster.server.service import CoreService
 from raftcluster.server.worker import CoreWorker
@@ -17,13 +18,14 @@ from raftcluster.server.worker import CoreWorker
 
 def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
     """Yield each parameter of the package's functions and classes and of a node's APIs, with its function's name."""
-    apis = [kind for name, kind in get_type_hints(CoreNode).items() if name != "mesh"]
-    apis += [CoreNode, CoreService, CoreWorker, MailLog, SharedFiles]
+    internals = ("_", "mesh", "directory", "extensions", "own_vote", "supervision", "teardown")
+    apis = [kind for name, kind in get_type_hints(CoreNode).items() if not name.startswith(internals)]
+    apis += [NodeApi, CoreNode, CoreService, CoreWorker, MailLog, SharedFiles]
     for owner in {*(getattr(raftcluster, name) for name in raftcluster.__all__), *apis}:
         members = vars(owner) if inspect.isclass(owner) else ()
         for each in [owner, *(getattr(owner, name) for name in members if name == "__init__" or name[0] != "_")]:
             if (inspect.isfunction(each) or inspect.ismethod(each)) and each.__module__.startswith("raftcluster"):
-                name = each.__qualname__.removeprefix("Core")
+                name = each.__qualname__.removeprefix("Core").replace("NodeApi.", "Node.")
                 yield from ((name, one) for one in inspect.signature(each).parameters.values())
 
 

@@ -15,7 +15,7 @@ from raftcluster import Node, NodeHealth, Unavailable, Worker
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.extension import Extension
 from raftcluster.objects import Dict
-from raftcluster.server.call_server import WorkerServer
+from raftcluster.server.worker_server import WorkerServer
 from tests.support.clusters import SECONDS, joined
 from tests.support.helpers import eventually, free_ports
 

@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from raftcluster import Node
 from raftcluster.cli.main import main
 from raftcluster.errors import OutcomeUnknown, Unavailable
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.children import Child
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.assembly.client import Client
-from raftcluster.server.call_server import GroupServer
+from raftcluster.server.control_server import GroupServer
 from tests.support.local_node import LocalNode
 
 ZONES = "{}.zen.dq.example, bl.example"

@@ -13,7 +13,8 @@ import pytest
 from raftcluster.calls.call import Call
 from raftcluster.calls.protocol import END, ERROR, VALUE
 from raftcluster.server import call_queue
-from raftcluster.server.call_server import OfferedCall, WorkerServer
+from raftcluster.server.call_server import OfferedCall
+from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 from tests.support.raw_client import Raw

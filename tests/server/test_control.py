@@ -29,7 +29,8 @@ from raftcluster.errors import (
 )
 from raftcluster.internal import limits
 from raftcluster.server import client_connection
-from raftcluster.server.call_server import REFUSED_CONNECTIONS, ControlServer
+from raftcluster.server.call_server import REFUSED_CONNECTIONS
+from raftcluster.server.control_server import ControlServer
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 from tests.support.raw_client import Raw

@@ -19,8 +19,8 @@ from raftcluster.calls import protocol
 from raftcluster.config import limits as config_limits
 from raftcluster.internal import limits
 from raftcluster.server import client_connection
-from raftcluster.server.call_server import WorkerServer
 from raftcluster.server.client_connection import ClientConnection
+from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_node import LocalNode
 from tests.support.raw_client import Raw

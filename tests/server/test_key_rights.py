@@ -23,7 +23,8 @@ from raftcluster.lifecycle.backup.schedule import KEY as SCHEDULE
 from raftcluster.mail.files import limits as file_limits
 from raftcluster.mail.files.content import PREFIX as FILES
 from raftcluster.mail.maillog.settings import PREFIX as MAIL_LOG
-from raftcluster.server.call_server import GroupServer, offered_calls
+from raftcluster.server.call_server import offered_calls
+from raftcluster.server.control_server import GroupServer
 from raftcluster.server.web.desk_links import PREFIX as LINKS
 from raftcluster.testing import Cluster
 from raftcluster.transport import sockets

@@ -17,8 +17,9 @@ from raftcluster.assembly.worker import Worker
 from raftcluster.calls import protocol
 from raftcluster.calls.call import Call
 from raftcluster.server import api, large_frames
-from raftcluster.server.call_server import OfferedCall, WorkerServer
+from raftcluster.server.call_server import OfferedCall
 from raftcluster.server.large_frames import FRAME_CONTAINERS, LARGE_FRAME_BYTES
+from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.local_host import LocalTables
 from tests.support.local_node import LocalNode

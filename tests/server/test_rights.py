@@ -11,7 +11,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Worker
-from raftcluster.server.call_server import ControlServer, GroupServer, offered_calls
+from raftcluster.server.call_server import offered_calls
+from raftcluster.server.control_server import ControlServer, GroupServer
 from raftcluster.testing import Cluster
 from raftcluster.transport import sockets
 

@@ -21,7 +21,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist import worker as worker_greylist
 from raftcluster.mail.greylist.stages import allowed_clients
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode

@@ -36,7 +36,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, UnknownMessage
 from raftcluster.server import call_server
-from raftcluster.server.call_server import WorkerServer
+from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 

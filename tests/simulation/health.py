@@ -15,9 +15,9 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.extension import CheckCounts
 from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.monitor import STEP_SECONDS
-from raftcluster.node.alarms.state_age import StateAge
+from raftcluster.node.alarms.sampler import StateAge
 from raftcluster.node.alarms.tracker import AlarmTracker
-from raftcluster.node.status import match_indexes
+from raftcluster.node.leader_view import match_indexes
 from raftcluster.status import NodeStatus
 from tests.checkers.health import Sign
 from tests.simulation.process import Process

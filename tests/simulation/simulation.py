@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftcluster.consensus import pysyncobj_adapter
+from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.planned_stop import STOP_RULES
-from raftcluster.node.status import match_indexes
 from raftcluster.notifications import machine as notifications_machine
 from tests.checkers import catching_up, health
 from tests.simulation import clones, damage, observers, rollbacks

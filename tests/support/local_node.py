@@ -19,7 +19,7 @@ from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.teardown.tombstone import Tombstone
-from raftcluster.node.audit_log import read_audit
+from raftcluster.node.api import read_audit
 from raftcluster.node.extensions import Extensions
 from raftcluster.notifications.api import Notifications
 from raftcluster.objects.api import Objects

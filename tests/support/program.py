@@ -10,7 +10,7 @@ from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.features import FEATURES as GREYLIST_FEATURES
 from raftcluster.mail.quarantine.features import FEATURES as QUARANTINE_FEATURES
-from raftcluster.node.audit_log import CORE_TRAILS
+from raftcluster.node.node import CORE_TRAILS
 from raftcluster.server import admin, api
 
 FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)

@@ -22,7 +22,7 @@ from raftcluster.errors import StorageRefusal
 from raftcluster.internal import limits
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine.record import HEAD, NODE_BYTES
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from raftcluster.verification import table_checker, verifier
 from raftcluster.verification.report import DIFFERENT, EQUAL, SILENT, VerificationReport
 from tests.support.clusters import NO_TABLE_COMPARISON, Cluster

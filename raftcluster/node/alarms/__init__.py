@@ -11,6 +11,6 @@ that persists becomes an alarm. The thread in `monitor` loops over these steps:
 4. `outlets` runs the operator's alarm command and publishes a notification.
 
 `alarm` defines the alarm type. `fitness` decides from a status whether the node can do its job, mainly from the age
-that `state_age` measures. `health` combines that result with the alarms, for monitoring systems. `first_cause` chooses
+that `sampler` measures. `health` combines that result with the alarms, for monitoring systems. `first_cause` chooses
 the operator's next step.
 """

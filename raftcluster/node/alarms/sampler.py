@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -21,11 +22,10 @@ from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
 from raftcluster.node.alarms.log_ends import LogEnds
 from raftcluster.node.alarms.own_address import OwnAddress
-from raftcluster.node.alarms.state_age import StateAge
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.node.extensions import Extensions
+from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.membership import NodeMembership
-from raftcluster.node.status import match_indexes
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import validity
 from raftcluster.transport.handshake import STATUS
@@ -35,6 +35,27 @@ JOINING_SECONDS: Final = 600.0
 """Grace period for the first start of a newly joined node, after which it counts as down."""
 _OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
 """Link refusal reasons that show that a node of this cluster is running at the other end."""
+
+
+class StateAge:
+    """Tracks when the node last had everything that a leader with a quorum had committed. Runs on the tick thread.
+
+    Every heartbeat refreshes this evidence, so it needs no other traffic. The replica itself forgets the evidence when
+    its role changes.
+    """
+
+    def __init__(self) -> None:
+        self._current_at = -math.inf
+
+    def measure(self, replica: Replica) -> float:
+        """Return the age in seconds, or infinity if the node has not been up to date since it started."""
+        staleness = replica.queries.staleness()
+        if replica.engine.is_leader and self._current_at > -math.inf:
+            # A busy leader may have unapplied entries at every sample. `LogHistory` detects if they wait too long.
+            staleness = replica.guard.staleness()
+        now = replica.ports.now()
+        self._current_at = max(self._current_at, now - staleness)
+        return now - self._current_at
 
 
 class NodeSampler:

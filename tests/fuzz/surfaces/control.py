@@ -11,8 +11,8 @@ from typing import Any, cast
 from raftcluster.calls import control_protocol_0_1, protocol
 from raftcluster.codec import pack, unpack
 from raftcluster.errors import RaftclusterError
-from raftcluster.server.call_server import ControlServer
 from raftcluster.server.client_connection import ClientConnection
+from raftcluster.server.control_server import ControlServer
 from tests.fuzz.source import Source
 from tests.support.local_node import LocalNode
 from tests.support.program import CALLS

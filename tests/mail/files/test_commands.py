@@ -19,7 +19,7 @@ from raftcluster.config import reconciler
 from raftcluster.mail.files import api as files_api
 from raftcluster.mail.files import limits as files_limits
 from raftcluster.mail.files import writer
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftcluster.cli.main import main
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 from tests.support.served import program

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from raftcluster.cli.main import main
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 

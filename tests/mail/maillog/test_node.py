@@ -16,7 +16,7 @@ from raftcluster.assembly.worker import Worker
 from raftcluster.errors import Rejected
 from raftcluster.mail.maillog import entry, files, merge
 from raftcluster.mail.maillog.extension import MailLogExtension
-from raftcluster.server.call_server import ControlServer
+from raftcluster.server.control_server import ControlServer
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 

@@ -1,0 +1,107 @@
+"""Waits until a node has caught up with its cluster, and can serve the application."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from raftcluster.consensus.runtime import Runtime
+from raftcluster.errors import DataVersion, Unavailable
+from raftcluster.internal import limits
+from raftcluster.membership.reconciliation.reconciler import Reconciler
+from raftcluster.membership.state.features import reportable
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.node.extensions import Extensions
+from raftcluster.node.leader_view import LeaderView
+from raftcluster.node.no_leader import no_leader
+from raftcluster.node.own_vote import OwnVote
+from raftcluster.objects.api import Objects
+from raftcluster.transport.mesh import Mesh
+
+
+class Readiness:
+    """The implementation of `Node.wait_ready`."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        mesh: Mesh,
+        leader_view: LeaderView,
+        own_vote: OwnVote,
+        reconciler: Reconciler,
+        objects: Objects,
+        extensions: Extensions,
+        *,
+        features: Sequence[str],
+        default_features: Sequence[str],
+        sleep: Callable[[float], None],
+    ) -> None:
+        """Store the node's components. `sleep` must raise `Unavailable` as soon as the node starts closing."""
+        self._runtime = runtime
+        self._mesh = mesh
+        self._leader_view = leader_view
+        self._own_vote = own_vote
+        self._reconciler = reconciler
+        self._objects = objects
+        self._extensions = extensions
+        self._features = features
+        self._default_features = default_features
+        self._sleep = sleep
+
+    def wait(self, seconds: float) -> None:
+        """Wait until the node has applied everything committed before this call. See `Node.wait_ready` for errors."""
+        end = time.monotonic() + seconds
+        while seconds > 0:
+            self._leader_view.changed.clear()
+            try:
+                self._catch_up(end)
+                return
+            except Unavailable as error:
+                failure = self._runtime.failure
+                if isinstance(failure, DataVersion):
+                    raise failure from error
+                if failure is not None:
+                    text = f"the node has stopped: {failure.message}"
+                    raise Unavailable(text, subject=self._runtime.name, remedy=failure.remedy) from error
+                if time.monotonic() >= end:
+                    raise no_leader(
+                        self._runtime.name, seconds, self._mesh, self._own_vote.awaited_partner()
+                    ) from error
+                self._leader_view.changed.wait(min(0.05, _seconds_until(end)))
+
+    def _catch_up(self, end: float) -> None:
+        """Make one attempt to become ready before the monotonic time `end`. Raises `Unavailable`."""
+        view = self._runtime.query("cluster", ClusterView.read, consistency="linearizable", deadline=1.0)
+        if view.facts is None:
+            raise Unavailable("the cluster's genesis is not committed yet", subject=self._runtime.name)
+        self._wait_for_defaults(view)
+        self._announce_objects(end)
+        for extension in self._extensions:
+            extension.wait_ready(_seconds_until(end))
+
+    def _announce_objects(self, end: float) -> None:
+        """Tell the cluster which commands the application's objects support.
+
+        Doing so here makes a new command usable as soon as the last member's `open` returns. An application that lacks
+        an enabled command stops here.
+        """
+        while not self._objects.announce() and time.monotonic() < end:
+            if self._runtime.failure is not None:
+                raise Unavailable("the node has stopped", subject=self._runtime.name)
+            self._sleep(0.05)
+
+    def _wait_for_defaults(self, view: ClusterView) -> None:
+        """In a single-node cluster, wait until the reconciler has enabled the default features."""
+        end = time.monotonic() + limits.CALL_SECONDS
+        defaults = self._default_features
+        wanted = {*defaults} & {*reportable(view, self._features, defaults)}
+        while list(view.live()) == [self._runtime.id] and not wanted <= {*view.enabled}:
+            if time.monotonic() >= end or "incompatible" in self._reconciler.troubles():
+                return
+            self._sleep(0.005)
+            view = self._runtime.query("cluster", ClusterView.read)
+
+
+def _seconds_until(end: float) -> float:
+    """Return the seconds that are left until the monotonic time `end`, or 0 if it has passed."""
+    return max(0.0, end - time.monotonic())

@@ -1,0 +1,136 @@
+"""The control sockets, through which administrators on the host call the node."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from raftcluster.calls.call import Right
+from raftcluster.calls.protocol import (
+    CallRequest,
+)
+from raftcluster.codec import Value
+from raftcluster.errors import (
+    MissingPrivilege,
+    NotRunning,
+)
+from raftcluster.internal import limits
+from raftcluster.lifecycle.forming.empty_host import Waiting
+from raftcluster.server import access, admin
+from raftcluster.server.call_server import CallServer, OfferedCall, offered_calls, user_name
+from raftcluster.server.client_connection import ClientConnection
+
+
+class ControlServer(CallServer):
+    """The control socket, for administrators: the node's owner and root. `Client` is the client side."""
+
+    speaks_first = False
+    frame_bytes = limits.FRAME_BYTES
+    streams = 16
+    connections = 64
+    threads = 8
+    _can_streams_wait = False  # An administrator's streams are long-lived, so excess ones are refused immediately.
+
+    def __init__(
+        self, node: Any, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
+    ) -> None:
+        """Set up the server. The socket is not created until `start` is called.
+
+        Args:
+            node: The node that executes the calls.
+            path: The path of the socket.
+            extra: Returns additional keys for `status`, such as the addresses and counters of other sockets.
+        """
+
+        def status(node: Any) -> Value:
+            return {**node.status(), **extra()}
+
+        def watch(node: Any, *, every: float = 1.0) -> admin.StatusWatch:
+            return admin.StatusWatch(lambda: status(node), every)
+
+        calls = offered_calls(node)
+        for name, run in (("status", status), ("status.watch", watch)):
+            calls[name] = OfferedCall(replace(calls[name].call, run=run), node)
+        super().__init__(node, path, calls, "control")
+
+
+class GroupServer(ControlServer):
+    """A control socket for a group, limited to the calls that one of `access.RIGHTS` permits."""
+
+    def __init__(
+        self, node: Any, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]
+    ) -> None:
+        super().__init__(node, access.group_socket(directory, right), extra)
+        self._directory = directory
+        self._right: Right = right
+        self._group = int(group) if str(group).isdecimal() else group
+
+    async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
+        # The execute bits are never removed, so that the group can tell a stopped node from a missing permission. They
+        # do not make any file readable.
+        grant = self._directory.stat().st_mode | 0o011
+        await super()._open(loop)
+        self._directory.chmod(grant)
+
+    def author(self, connection: ClientConnection) -> str:
+        """Return the name of the client's user, as identified by the kernel."""
+        return user_name(connection.user)
+
+    def _is_trusted(self, connection: ClientConnection) -> bool:
+        return False
+
+    def _may_call(self, name: str) -> bool:
+        return name in self._calls and self._calls[name].call.is_open_to(self._right)
+
+    def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
+        return self.author(connection)
+
+    def _find(self, message: CallRequest) -> OfferedCall:
+        offered = super()._find(message)
+        if not self._may_call(message.method):
+            text = f"the {self._right} group may not call {message.method}"
+            raise MissingPrivilege(text, subject=message.method, remedy="run it with sudo")
+        return offered
+
+    def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
+        if isinstance(message.arguments, dict):
+            message.arguments.pop("author", None)
+        work = super()._bind(offered, message, connection)
+        redact = offered.call.redact
+        if self._right == "read" and redact is not None:
+            return lambda **changed: redact(work(**changed))
+        return work
+
+
+class WaitingServer(CallServer):
+    """The control socket of a host that has no node yet.
+
+    It answers every client with a `NotRunning` error that explains what the host is waiting for. Scripts that wait for
+    the node see the same error and exit code as they would without a socket.
+    """
+
+    speaks_first = False
+
+    def __init__(self, path: Path, waiting: Callable[[], Waiting], group: str | int | None = None) -> None:
+        """Set up the server. `group` (a name or an id) may connect in addition to the owner and root."""
+        super().__init__(None, path, {}, "control", int(group) if group and str(group).isdecimal() else group)
+        self._waiting = waiting
+
+    def start(self) -> None:
+        """Create the socket, and let its group traverse the data directory. See `CallServer.start` for errors."""
+        super().start()
+        if self._group is not None:
+            directory = Path(self.path).parent
+            directory.chmod(directory.stat().st_mode | 0o011)
+
+    def facts(self) -> dict[str, Value]:
+        """Return no facts, since there is no node."""
+        return {}
+
+    def refusal(self, connection: ClientConnection) -> NotRunning:
+        """Return the error that explains what the host is waiting for."""
+        return NotRunning(f"this host has no node yet, and is {self._waiting().text}", subject=self.path)

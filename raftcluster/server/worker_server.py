@@ -1,0 +1,104 @@
+"""The worker socket, through which an application's other processes on the host call the node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from typing import Any, Final
+
+from raftcluster.calls.call import Call
+from raftcluster.codec import Value
+from raftcluster.errors import (
+    MissingPrivilege,
+    RaftclusterError,
+    Unavailable,
+)
+from raftcluster.internal.host import Consistency
+from raftcluster.leases import machine as lease
+from raftcluster.server import api, open_files
+from raftcluster.server.call_server import WORKER_CONNECTIONS, CallServer, OfferedCall, offered_calls
+from raftcluster.server.client_connection import ClientConnection
+
+_MORE_FILES: Final = "close some workers, or raise the node's limit of open files with LimitNOFILE= or ulimit -n"
+
+
+class WorkerServer(CallServer):
+    """The socket through which an application's other processes call its node. `Worker` is the client side.
+
+    The socket's mode is 0600, or 0660 with a `group`. The kernel reports each client's user id, which becomes the
+    author of the client's changes. If a user other than root and the node's own user names an author, the user id is
+    recorded next to that name.
+    """
+
+    _is_in_data_directory = False
+
+    def __init__(
+        self,
+        node: Any,
+        path: str | os.PathLike[str],
+        *,
+        group: str | int | None = None,
+        users: Collection[int] | None = None,
+    ) -> None:
+        """Set up the server. The socket is not created until `start` is called.
+
+        Args:
+            node: The node that executes the calls.
+            path: The path of the socket.
+            group: The name or id of a group that may connect, in addition to the owner and root.
+            users: If given, only clients with these user ids are served.
+        """
+        calls = {name: offered for name, offered in offered_calls(node).items() if offered.call.workers}
+        calls |= {call.name: OfferedCall(call, node) for call in CALLS_0_1}
+        super().__init__(node, path, calls, "workers", group)
+        self._users = users
+
+    def facts(self) -> dict[str, Value]:
+        """Return the facts about the node, including those that its extensions provide to workers."""
+        return {**self._node.extensions.worker_facts(), **super().facts()}
+
+    def refusal(self, connection: ClientConnection) -> RaftclusterError | None:
+        """Return the reason to refuse the client, or None. This also refuses users who are not in `users`."""
+        if self._users is None or connection.user in self._users:
+            return self._lack_of_room(connection)
+        text = f"user {connection.user} may not ask this node"
+        self.trouble("refused", text)
+        return MissingPrivilege(text, subject=self.path, remedy="have the node's process allow this user")
+
+    def author(self, connection: ClientConnection) -> str:
+        """Return the client's user id."""
+        return f"uid {connection.user}"
+
+    def _lack_of_room(self, connection: ClientConnection) -> Unavailable | None:
+        """Return the error for a connection that exceeds the limit, or None if there is capacity for it."""
+        count = len(self._connections)
+        if count <= self.connections:
+            return None
+        text = f"more than {count - 1} connections of workers; the newest is refused"
+        if self.connections != WORKER_CONNECTIONS:  # The application has set its own limit.
+            return self._alarmed(text, "close some workers, or raise WorkerServer.connections")
+        if not open_files.has_room(count, connection.descriptor):
+            open_files.raise_file_limit()  # Leave the application's file limit alone until more is needed.
+        if open_files.has_room(count, connection.descriptor):
+            return None
+        return self._alarmed(f"{text}, because the node may open only {open_files.file_limit()} files", _MORE_FILES)
+
+    def _on_failed_accept(self, text: str) -> None:
+        self._alarmed(text, _MORE_FILES)
+
+    def _alarmed(self, text: str, remedy: str) -> Unavailable:
+        """Raise the alarm about a refused worker, and return the error for that worker."""
+        error = Unavailable(text, subject=self.path, remedy=remedy)
+        self.trouble("refused", str(error))
+        self._supervision.note_refused_worker(str(error))
+        return error
+
+
+def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Value) -> Value:
+    wanted = [table, read["key"]] if "key" in read else [table, read["start"], read["stop"], read["limit"]]
+    now, rows = api.QUERY.method(node)(machine=lease.NAME, reads=[wanted], consistency=consistency)
+    return [now, rows[0]]
+
+
+CALLS_0_1: Final = [Call(name, run=_lease_rows) for name in ("lease.get", "lease.scan")]
+"""The calls that workers of release 0.1 make instead of `query`."""
