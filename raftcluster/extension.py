@@ -84,7 +84,7 @@ class ExtendedNode(Host, Protocol):
 
     @property
     def objects(self) -> ObjectReads:
-        """The interface through which the handles of replicated objects read."""
+        """The interface that handles of replicated objects use for their reads."""
 
     @property
     def members(self) -> Members:
@@ -182,7 +182,7 @@ class NodeContext:
     links: MemberLinks
     """The connections to the other members."""
     host: TickHost
-    """The fast path for frequent commands."""
+    """Direct access to the tick thread, as a fast path for frequent commands."""
     closing: threading.Event
     """Set when the node starts closing, so that waits can be interrupted."""
 

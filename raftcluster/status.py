@@ -77,7 +77,7 @@ class ConditionRow(TypedDict):
 
 
 class CommandRow(TypedDict):
-    """One action to take on one host."""
+    """An action for the operator to take on one host."""
 
     host: str
     action: StepAction
@@ -121,7 +121,7 @@ class NextStep(TypedDict):
 
 
 class CopyRow(TypedDict):
-    """A copy of the tables that a node is sending to a member, or receiving from one."""
+    """The progress of a snapshot (a copy of the tables) that a node is sending to or receiving from a member."""
 
     member: str
     """Name of the member at the other end."""

@@ -84,7 +84,7 @@ class Call:
     right: Right | None = None
     """The right that a group needs for the call (see `serve --read-group`). With None, no group may make it."""
     redact: Callable[[Any], Any] | None = None
-    """A function that removes secrets from a result before it is sent to the read-only group."""
+    """A function that removes secrets from a result before it is sent to a user with read-only access."""
     is_stream: bool = False
     """Whether the call returns an iterator, whose items a client reads with `stream`. No item may be None."""
 
@@ -103,10 +103,10 @@ class Call:
     For a stream, it returns an `AsyncIteration`.
     """
     restrict: Callable[[dict[str, Value], Callable[[Value], Value]], dict[str, Value]] | None = None
-    """A function that adjusts or refuses the arguments of any user other than root and the node's own user.
+    """A function that adjusts or rejects the arguments when the caller is neither root nor the node's own user.
 
-    It returns the arguments to use. Its second argument is a function that maps an author named by that user to the
-    author that is recorded.
+    It returns the arguments to use. Its second argument is a function that maps the author name given by the caller to
+    the author name that is recorded.
     """
 
     def __post_init__(self) -> None:

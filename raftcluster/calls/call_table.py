@@ -44,7 +44,7 @@ Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], 
 _NOT_SET: Final = os.urandom(16)
 """A sentinel that is sent to the node in place of the caller's `default` argument. No stored value equals it."""
 _FORMS_KEPT: Final = 64
-"""Maximum number of argument patterns that each method caches as valid."""
+"""Maximum number of valid argument patterns (positional count and keyword names) that each method caches."""
 
 
 class Returns(Generic[T]):
@@ -69,7 +69,7 @@ class CallFields(TypedDict, total=False):
 
 
 class ApiPart:
-    """A part of the node's API in another process."""
+    """Base class for a client-side proxy of one part of the node's API, such as the configuration."""
 
     def __init__(self, client: StreamClient) -> None:
         self._client = client

@@ -42,7 +42,10 @@ log = logging.getLogger("raftcluster.workers")
 LATE_ANSWER_SECONDS: Final = 0.02
 """Grace period after a call's deadline, so that even a call with no time left receives the node's own answer."""
 GREETING_SECONDS: Final = 0.25
-"""Minimum time for a node to greet a socket that it has accepted, however small the caller's `patience` is."""
+"""Minimum time that a client waits for the node's greeting on a newly accepted socket.
+
+This applies even if the call's `patience`, its timeout for a node that is down, is shorter.
+"""
 UNRESOLVED_CALLS: Final = 16_384
 """Maximum number of calls with an unknown outcome whose first attempts a worker remembers."""
 _BEFORE_REPEATING: Final = "look at `raftcluster status` before you repeat it"
@@ -58,7 +61,7 @@ class Disconnected(OutcomeUnknown):
 
 
 class OutgoingCall(NamedTuple):
-    """A call to be sent, with its arguments and timeouts."""
+    """A call to be sent to the node, with its arguments and timeouts."""
 
     call: Call
     arguments: Value
@@ -71,7 +74,7 @@ class OutgoingCall(NamedTuple):
 
 
 class FirstAttempts:
-    """Tracks, for each of a worker's changes, the log index at which its first attempt started. Thread-safe."""
+    """Tracks the log index at which the first attempt of each of a worker's writes started. Thread-safe."""
 
     __slots__ = ("index", "unresolved")
 
@@ -173,7 +176,7 @@ class PendingCall:
 
 
 class Conversation:
-    """The pending calls of one thread, which it sends on one socket at a time. Only that thread may use it."""
+    """The state of one thread's pending calls, which are sent on one socket at a time. Only that thread may use it."""
 
     __slots__ = ("_down_since", "_least_patience", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
 
@@ -217,8 +220,8 @@ class Conversation:
     def on_socket(self, minor: int | None) -> None:
         """Record that a socket is available.
 
-        `minor` is the node's release, or None if the node has not greeted the socket yet. Once it has, the pending
-        calls are queued for sending.
+        `minor` is the node's release number, or None if the node has not sent its greeting yet. Once the greeting has
+        arrived, the pending calls are queued for sending.
         """
         self._minor = minor
         self._least_patience = GREETING_SECONDS if minor is None and self._node.about is None else math.inf

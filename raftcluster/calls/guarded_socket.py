@@ -1,4 +1,4 @@
-"""A socket that stays safe whatever the surrounding application does.
+"""A socket wrapper that tolerates interference from the surrounding application.
 
 At any time, the application may fork, close all of its descriptors to daemonize, restore the default action of SIGPIPE,
 or let gevent or eventlet monkey-patch the standard library.

@@ -1,4 +1,8 @@
-"""What a client knows about the node at a socket path, gathered from all of the client's sockets."""
+"""What a client knows about the node at a socket path, gathered from all of the client's sockets.
+
+A node describes itself in a dict of *facts*, such as its id and release. It sends them as a greeting on each socket,
+and again when they change.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ _last_facts: Final[dict[str, dict[str, Value]]] = {}
 
 
 class KnownNode:
-    """One client's knowledge of its node. Thread-safe."""
+    """What one client knows about its node, such as the node's release and whether it is reachable. Thread-safe."""
 
     def __init__(self, path: str, *, is_worker: bool) -> None:
         """Start with no facts about the node.
@@ -33,7 +37,7 @@ class KnownNode:
         self.path = path
         self.is_worker = is_worker
         self.about: dict[str, Value] | None = None
-        """The latest facts that the node has sent to this client."""
+        """The node's latest description of itself (its *facts*), or None if this client has not received one yet."""
         self.has_facts = Flag()
         self.minor = 0
         """The number of the node's release; see `releases`."""
@@ -46,7 +50,10 @@ class KnownNode:
 
     @property
     def last_facts(self) -> dict[str, Value]:
-        """The last facts that any worker in this process received at this path, including those from before a fork."""
+        """The node's most recent description of itself, as received by any worker in this process at this path.
+
+        A forked child inherits the value from its parent.
+        """
         return _last_facts.get(self.path, {})
 
     @property
@@ -55,7 +62,7 @@ class KnownNode:
         return self.minor < MINOR_0_5 and self.about is not None
 
     def learn(self, about: dict[str, Value]) -> None:
-        """Store the facts received on a socket that the node has accepted."""
+        """Store the node's description of itself, received on a socket that the node has accepted."""
         if about != self.about:
             self.remember(about)
             self.minor = minor_of(about)
@@ -88,7 +95,7 @@ class KnownNode:
 
 
 def minor_of(about: dict[str, Value]) -> int:
-    """Return the number of the release that sent these facts."""
+    """Return the node's release number (see `releases`) from its description of itself, or 0 if there is none."""
     minor = about.get("minor")
     return minor if type(minor) is int else 0
 

@@ -38,13 +38,13 @@ ANSWER_SECONDS: Final = 120.0
 NODE_SHARE: Final = 0.95
 """Share of the caller's deadline that the node may use. The rest allows for the answer to arrive."""
 BACKLOG_CALLS: Final = 4_096
-"""Maximum number of calls in a backlog."""
+"""Maximum number of undelivered calls that a `WorkerBacklog` holds."""
 BACKLOG_CALL_SECONDS: Final = 30.0
 """How long a call from the backlog waits for its answer before it is retried."""
 FLUSH_SECONDS: Final = 5.0
 """Maximum time that a closing worker spends delivering the backlog."""
 FLUSH_ANSWER_SECONDS: Final = 0.5
-"""A closing worker gives up on the backlog early if the node does not answer for this long."""
+"""How long a closing worker waits for each answer before it gives up on delivering its backlog."""
 UNDELIVERED: Final = (Unavailable, OutcomeUnknown, MissingPrivilege)
 """Transient errors: a call that fails with one of them may succeed later."""
 
@@ -55,7 +55,7 @@ _backlogs: Final[dict[str, WorkerBacklog]] = {}
 
 
 class KnownCalls(Protocol):
-    """A `CallTable`, as a client reads it."""
+    """The part of the `CallTable` interface that a client uses."""
 
     @property
     def errors(self) -> Mapping[str, type[Rejected]]: ...
@@ -136,7 +136,7 @@ class NodeClient(ABC):
 
     @abstractmethod
     def connection(self) -> NodeConnection:
-        """Return the connection for a call or a stream, which uses it until `release`."""
+        """Return the connection to use for a call or a stream. The caller must pass it to `release` afterward."""
 
     @abstractmethod
     def release(self, connection: NodeConnection) -> None:
@@ -332,10 +332,11 @@ class WorkerBacklog:
 
 
 def _repetition(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> OutgoingCall:
-    """Return the call to queue in place of a failed one.
+    """Return the call to add to the backlog in place of one that failed.
 
-    An older node that was paused still executes what it was sent, and would execute a retry as well. It is therefore
-    only probed to see whether it responds again.
+    This is normally the same call. However, a node older than 0.6 that was paused still executes what it was sent, and
+    would execute a retry as well. If the outcome is unknown, such a node is therefore only probed to see whether it
+    responds again.
     """
     if isinstance(error, OutcomeUnknown) and minor_of(connection.about or {}) < MINOR_0_6:
         return OutgoingCall(_PROBE, {}, None, 0, 0)

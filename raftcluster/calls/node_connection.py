@@ -59,12 +59,12 @@ class NodeConnection:
 
     @property
     def about(self) -> dict[str, Value] | None:
-        """The latest facts that the node has sent on this connection."""
+        """The node's latest description of itself (its *facts*) on this connection, or None if none has arrived."""
         return self._node.about
 
     @property
     def last_facts(self) -> dict[str, Value]:
-        """The last facts that any worker received at this path. See `KnownNode.last_facts`."""
+        """The node's last description of itself to any worker at this path. See `KnownNode.last_facts`."""
         return self._node.last_facts
 
     @property
@@ -205,9 +205,9 @@ class NodeConnection:
     # ---- The node's facts
 
     def wait_about(self, seconds: float) -> dict[str, Value]:
-        """Return the node's facts, waiting up to `seconds` for them.
+        """Return the node's description of itself (its *facts*), waiting up to `seconds` for it to arrive.
 
-        If none arrive, raise the reason why the node is unreachable, such as `NotRunning` or `MissingPrivilege`.
+        If it does not arrive, raise the reason why the node is unreachable, such as `NotRunning` or `MissingPrivilege`.
         """
         node = self._node
         # The shared socket and sockets in use are read continuously, but an idle socket may have unread facts.

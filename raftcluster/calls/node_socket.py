@@ -42,7 +42,7 @@ class NodeSocket:
     def __init__(self, node: KnownNode, socket: GuardedSocket) -> None:
         self.socket = socket
         self.minor: int | None = None
-        """The number of the node's release, once it has greeted this socket with its facts."""
+        """The node's release number, or None until the node has sent its greeting on this socket."""
         self._node = node
         self._about: dict[str, Value] | None = None
         self._reader = FrameReader(limits.FRAME_BYTES)
@@ -160,9 +160,9 @@ class NodeSocket:
         return True
 
     def _confirm_facts(self) -> None:
-        """Make the facts received on this socket the client's current ones.
+        """Make the node description received on this socket the client's current one.
 
-        Another socket may have replaced them with stale facts that it had buffered while it was idle.
+        Another socket may have replaced it with a stale description that was buffered while that socket was idle.
         """
         if self._about is not self._node.about and self._about is not None:
             self._node.learn(self._about)

@@ -216,7 +216,10 @@ def request(message: Value) -> CallRequest:
 
 
 def repeated_id(ident: bytes, first_index: int) -> bytes:
-    """Return the request id in the form that a retry sends: with `first_index` appended."""
+    """The release number (`minor`) of 0.6.
+
+    Since that release, a retry includes the log index at which its first attempt started.
+    """
     return ident + first_index.to_bytes(INDEX_BYTES, "big")
 
 

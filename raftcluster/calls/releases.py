@@ -23,7 +23,7 @@ class Additions(NamedTuple):
 
     release: str
     minor: int
-    """The number that a node of this release reports in its facts. The later build of 0.1 reports the same as 0.2."""
+    """The release number that a node reports to its clients. The later build of 0.1 reports the same as 0.2."""
     calls: Sequence[str]
     arguments: Mapping[str, Sequence[str]]
     """The arguments added to existing calls, by call name. Each defaults to False, None, 0 or an empty value."""
@@ -77,7 +77,7 @@ MINOR: Final = RELEASES[-1].minor
 
 RESTART_NODE: Final = "restart the node: it runs an older version than this process"
 _DISPENSABLE: Final = ("applied", "author", "caller", "force", "look_at")
-"""Arguments that can be dropped for a node that lacks them, because it does what was asked anyway."""
+"""Arguments that can be omitted for an older node, because that node does what was asked even without them."""
 
 
 class NodeTooOld(Rejected):

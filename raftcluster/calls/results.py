@@ -261,7 +261,7 @@ class WebTokenDict(TypedDict):
 
 
 class RevokedLinksDict(TypedDict):
-    """The number of withdrawn links, which is None without a quorum."""
+    """The number of help desk links that were revoked, or None if there was no quorum."""
 
     links: int | None
 

@@ -11,7 +11,11 @@ _LONGEST_PATH_BYTES: Final = 107
 
 
 def lasting_path(path: str | os.PathLike[str]) -> str:
-    """Return the absolute path. A relative one stays as it is if the absolute one would be too long for a socket."""
+    """Return `path` as an absolute path.
+
+    A relative path is returned unchanged if its absolute form would be too long for a socket. So are abstract socket
+    names and strings that look like network addresses.
+    """
     given = os.fspath(path)
     if given.startswith("\0") or (":" in given and not os.path.exists(given)):  # Abstract, or a network address.
         return given

@@ -46,7 +46,7 @@ class OtherWay(Protocol):
 
 
 class SocketPool:
-    """The sockets of one client in one process. Thread-safe."""
+    """A pool of one client's sockets to its node, within one process. Thread-safe."""
 
     def __init__(self, node: KnownNode) -> None:
         self._node = node
@@ -106,7 +106,10 @@ class SocketPool:
         return list(conversation.pending.values())
 
     def read_facts(self, seconds: float) -> None:
-        """Read any facts that the node has sent. On a new socket, wait up to `seconds` for the node's greeting."""
+        """Read any updates that the node has sent about itself.
+
+        On a new socket, wait up to `seconds` for the node's greeting.
+        """
         conversation = Conversation(self._node)
         end = time.monotonic() + seconds
         while socket := self.take_idle():
@@ -126,7 +129,7 @@ class SocketPool:
                 return socket
 
     def close_idle(self) -> None:
-        """Close the sockets that no call uses."""
+        """Close all idle sockets."""
         while socket := self.take_idle():
             socket.socket.close()
 

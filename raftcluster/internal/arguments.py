@@ -91,9 +91,9 @@ def split_address(text: str) -> WrittenAddress | None:
 
 
 def spell_address(text: str, prefix: str = "") -> str:
-    """Suggest the correct spelling of the address that `text` probably means, for an error's remedy.
+    """Suggest how to write the address that `text` probably means, for use in an error's remedy.
 
-    An ambiguous string gets one spelling per meaning. Each spelling starts with `prefix`.
+    An ambiguous string gets one suggestion per meaning. Each suggestion starts with `prefix`.
     """
     text = _SCHEME.sub("", text.strip()[:300]).rstrip("/")
     spellings = []
@@ -182,10 +182,10 @@ def to_switch(text: str, otherwise: Any = None) -> Any:
 
 
 def to_count(given: object, name: str) -> int:
-    """Convert `given`, a limit or a position in a list of changes, to an integer that a table accepts.
+    """Convert a row limit or a position in a list of changes to an integer that is safe to use in a table lookup.
 
-    The value is clamped to the range from 0 to `_LARGEST_COUNT`. Raises `Rejected`, naming the parameter `name`, if it
-    is not a number.
+    The value is clamped to the range from 0 to `_LARGEST_COUNT`. Raises `Rejected`, naming the parameter `name`, if
+    `given` is not a number.
     """
     if not isinstance(given, _NUMBERS) or (isinstance(given, float) and math.isnan(given)):
         raise invalid(name, given, "give a whole number")

@@ -71,7 +71,10 @@ _passes: Iterator[int] = iter(())
 
 
 def reach(name: str) -> None:
-    """Kill the process if `name` is armed and its count has run out. May be called from any thread."""
+    """Kill the process if the failpoint `name` is armed and has now been reached the requested number of times.
+
+    May be called from any thread.
+    """
     if _armed is not None and _armed == name and next(_passes, None) == 0:
         os.kill(os.getpid(), signal.SIGKILL)
 

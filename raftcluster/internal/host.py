@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 
 class Proposal(NamedTuple):
-    """One command on its way to the log, with the arguments of `Host.submit`."""
+    """A submitted command that is waiting to be added to the log. The fields are the arguments of `Host.submit`."""
 
     machine: str
     command: Value
@@ -62,12 +62,15 @@ PlainProposal = tuple[str, Value, Completion, bytes | None, float]
 
 
 class PinnedCommand(NamedTuple):
-    """Wrapper in a `Proposal` for a command that only one schema of its machine may run. See `consensus.pins`."""
+    """A command that may only be applied by one schema version of its state machine.
+
+    It takes the place of the plain command in a `Proposal`. See `consensus.pins`.
+    """
 
     command: Value
     schema: int
     substitute: Value
-    """The command that any other schema runs instead."""
+    """The command to apply instead if the state machine has any other schema."""
 
 
 class Outage(NamedTuple):
@@ -90,7 +93,9 @@ class Outage(NamedTuple):
 
 
 class Host(Protocol):
-    """A node's commands and reads, for any state machine. The methods may be called from any thread.
+    """The interface for submitting commands to, and reading from, any state machine of a node.
+
+    The methods may be called from any thread.
 
     A *request id* is a 16-byte idempotency key that identifies one command forever. If it is reused, the command is not
     applied again, and the caller gets the first result, even if the arguments differ. If the id was first used for

@@ -82,7 +82,7 @@ class Background(ABC):
     def _step(self) -> float | None:
         """Do the work that is due. Return the seconds until the next step, or None if the work is finished for good.
 
-        Returning from a step tells the supervisor that the part works. A step that may run forever must call
+        Returning from a step tells the supervisor that the thread is healthy. A step that may run forever must call
         `note_working` itself.
         """
 

@@ -26,9 +26,10 @@ HANG_SECONDS: Final = 30.0
 PROBE_SECONDS: Final = 1.0
 """Interval between the probes of a failing job."""
 QUIET_SECONDS: Final = 60.0
-"""Time after a job's last failure at which a successful probe clears the alarm, if no probe reproduced the failure.
+"""Minimum time since a job's last failure before a successful probe may clear the alarm.
 
-Such a probe may be blind to the fault, and must not mask it while real attempts keep failing.
+This applies only if no probe has reproduced the failure. The probe may then be blind to the fault, and must not mask it
+while real attempts keep failing.
 """
 
 
@@ -77,7 +78,10 @@ class Jobs:
 
 
 class Job:
-    """The recent outcomes of one job. May be used from any thread, and only `run_probe` blocks."""
+    """Tracks the recent successes, failures and progress of one job, to decide whether it should raise an alarm.
+
+    May be used from any thread. Only `run_probe` blocks.
+    """
 
     def __init__(
         self,

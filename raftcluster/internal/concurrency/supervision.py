@@ -26,12 +26,12 @@ FIRST_RETRY_SECONDS: Final = 1.0
 LONGEST_RETRY_SECONDS: Final = 30.0
 """Maximum backoff after an unexpected exception."""
 STEADY_SECONDS: Final = 10.0
-"""How long a failed thread must work again before its alarm clears.
+"""How long a failed thread must run without errors before its alarm clears.
 
 This ensures that a single failure is announced, and that a recurring one is announced only once.
 """
 REFUSAL_SECONDS: Final = 60.0
-"""How long the alarm about refused workers lasts after the last refusal."""
+"""How long the `workers-refused` alarm stays raised after the node last refused a worker."""
 
 log = logging.getLogger("raftcluster.background")
 
@@ -50,7 +50,7 @@ def join_thread(thread: threading.Thread | None, seconds: float | None = None) -
 
 
 class Supervision:
-    """Tracks which parts and jobs of one node are failing. Thread-safe."""
+    """Tracks which of a node's supervised threads and jobs are failing. Thread-safe."""
 
     def __init__(self) -> None:
         self.jobs = Jobs()
@@ -77,7 +77,7 @@ class Supervision:
             _current.reset(token)
 
     def add_failed(self, part: SupervisedPart) -> None:
-        """Include this part in the alarm for as long as it reports a problem."""
+        """Include `part` in the `background` alarm for as long as it reports a problem."""
         with self._lock:
             self._failed.add(part)
 
@@ -87,7 +87,7 @@ class Supervision:
         self._refusal_ends = time.monotonic() + REFUSAL_SECONDS
 
     def troubles(self) -> dict[str, str]:
-        """Return the alarm texts by alarm code. The result is empty if all parts work."""
+        """Return the alarm texts by alarm code, or an empty dict if there are no problems."""
         with self._lock:
             texts = {part: text for part in self._failed if (text := part.trouble)}
             self._failed = set(texts)
@@ -112,7 +112,7 @@ class SupervisedPart:
 
     @property
     def trouble(self) -> str:
-        """What is wrong with the part, or "" if it is healthy."""
+        """A description of the thread's failure, or "" if the thread is healthy."""
         return self._trouble if time.monotonic() < self._alarm_clears_at else ""
 
     def new_thread(self, work: Callable[[], object]) -> threading.Thread:
@@ -136,7 +136,7 @@ class SupervisedPart:
         return self._pause
 
     def note_working(self) -> None:
-        """Report that the part has done its work, or has none left."""
+        """Report that the thread did its work successfully, or has no work left."""
         if self._alarm_clears_at == math.inf:
             self._alarm_clears_at = time.monotonic() + STEADY_SECONDS
             log.info("the thread %s no longer fails", self.name)

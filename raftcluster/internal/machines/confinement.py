@@ -28,7 +28,10 @@ It is stored in replicated state, by released versions too, so it must never cha
 
 
 class Confinement:
-    """A context manager within which state machine code runs. Reusable, but not reentrant."""
+    """A context manager that marks the current thread as running state machine code, and records host faults.
+
+    Reusable, but not reentrant.
+    """
 
     __slots__ = ("_outer", "fault", "is_read")
 

@@ -82,7 +82,7 @@ def enabled_features(cluster: ReadTables) -> Sequence[str]:
 
 
 class FeatureGate:
-    """Tells a state machine which additions it may use at the current position in the log.
+    """Tells a state machine which of its newer commands and rules are enabled at the current position in the log.
 
     Used on the thread that applies the log.
     """

@@ -72,7 +72,7 @@ def check_marker(value: bytes) -> None:
 
 
 def by_code(error: RaftclusterError, kinds: Mapping[str, type[Rejected]]) -> RaftclusterError:
-    """Return the error as an instance of the class that `kinds` maps its code to, if any.
+    """Convert `error` to the class that `kinds` lists for its code, or return it unchanged if the code is not listed.
 
     This is needed because a rejection raised by `apply` comes back from the log as a plain `Rejected`.
     """

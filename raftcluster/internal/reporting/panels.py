@@ -1,4 +1,4 @@
-"""Types with which the core and the mail features describe their panels on the Grafana dashboard."""
+"""Types for declaring Grafana dashboard panels, used by both the core and the mail features."""
 
 from __future__ import annotations
 

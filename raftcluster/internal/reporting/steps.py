@@ -39,7 +39,7 @@ _CONDITIONS: Final[dict[ConditionCode, str]] = {
 
 
 class Condition(NamedTuple):
-    """A condition for a piece of advice, which the operator can check or decide but this host cannot."""
+    """A precondition for a piece of advice. The operator must check or decide it, because this host cannot."""
 
     code: ConditionCode
     host: str = ""
@@ -50,9 +50,9 @@ class Condition(NamedTuple):
     "This host" would be ambiguous, because other members show the text in their alarms too.
     """
     members: Sequence[str] = ()
-    """The members that `host` knows, if the condition refers to them.
+    """The members known to `host`, if the condition refers to them.
 
-    While a host is stopped, this is the only place where they are shown.
+    While a host's node is stopped, its status lists them nowhere else.
     """
     summary: str = ""
     """If given, replaces the names of the `members` in the text."""
@@ -70,7 +70,7 @@ class Condition(NamedTuple):
 
 
 class HostCommand(NamedTuple):
-    """One thing to do on one host."""
+    """An action for the operator to take on one host, usually a shell command."""
 
     host: str
     action: StepAction
@@ -92,7 +92,7 @@ class Loss(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Alternative:
-    """The commands to run if all `conditions` hold."""
+    """One course of action: the commands to run if all `conditions` hold."""
 
     commands: Sequence[HostCommand]
     conditions: Sequence[Condition] = ()
@@ -117,7 +117,7 @@ class Alternative:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What the operator should do next."""
+    """Advice on what the operator should do next: the cause of a problem, and the possible courses of action."""
 
     code: str
     """The kind of cause, as a machine-readable code."""
@@ -186,7 +186,10 @@ class Step:
         return remedy
 
     def _last_resort(self) -> tuple[list[str], Step | None]:
-        """Follow `if_gone` past repetitions of this step. Return the hosts along the way, and the final step."""
+        """Follow the `if_gone` chain past the steps that only repeat this advice for another host.
+
+        Return the hosts of this step and of the skipped ones, and the next step in the chain, or None if there is none.
+        """
         hosts = [self.host]
         step = self.if_gone
         while self.stand_in is not None and step is not None and step.code == self.code:

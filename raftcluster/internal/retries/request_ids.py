@@ -76,7 +76,10 @@ class _Ids:
 
 _ids: Final[ContextVar[_Ids | None]] = ContextVar("raftcluster.request_ids", default=None)
 first_attempt_index: Final[ContextVar[int | None]] = ContextVar("raftcluster.first_attempt_index", default=None)
-"""While a node executes a retry of a worker's call, the log index at which the first attempt started."""
+"""The log index at which the first attempt of a worker's call started.
+
+It is set only while the node executes a retry of that call.
+"""
 
 
 @contextmanager
@@ -118,9 +121,10 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
 
 
 def ids_within(ident: bytes | None, name: str) -> AbstractContextManager[None]:
-    """Return a context manager that derives the request ids of its commands from `ident`.
+    """Return a context manager in which all commands get request ids derived from `ident`.
 
-    `ident` is the one request id of the call `name`. The first command gets `ident` itself.
+    `ident` is the request id of an API call that may propose several commands, and `name` is the name of that call. The
+    first command gets `ident` itself.
     """
     return _drawing_from(None if ident is None else _Ids(partial(_derive, ident, name)))
 
@@ -212,7 +216,7 @@ def outside_once() -> AbstractContextManager[None]:
 
 
 class RepeatedIds:
-    """Gives the commands of every `attempt` the same request ids, so that retrying an unknown outcome is safe.
+    """Gives the commands of every `attempt` the same request ids, so that it is safe to retry after `OutcomeUnknown`.
 
     Inside `once`, these are the block's next ids, just as they would be without retries.
     """
@@ -259,7 +263,7 @@ def check_request_id(given: object) -> None:
 
 
 def upcoming_id() -> bytes | None:
-    """Return the id that the next command will draw, without consuming it, or None outside `once`."""
+    """Return the request id that the next command will get, without consuming it, or None outside `once`."""
     ids = _ids.get()
     return None if ids is None else ids.upcoming()
 

@@ -67,7 +67,7 @@ def on_fork(owner: T, listener: Callable[[T], None]) -> None:
 
 
 def notice() -> None:
-    """If this process is a forked child that has not yet released what it inherited, do so now. Thread-safe."""
+    """In a forked child, release the inherited descriptors unless that has already been done. Thread-safe."""
     global _process, _releasing_process
     process = os.getpid()
     if process == _process:

@@ -1,4 +1,4 @@
-"""Detects how this host runs its node, for every message that explains how to start, stop or restart a node."""
+"""Detects how this host runs its node, so that messages can give the right command to start, stop or restart it."""
 
 from __future__ import annotations
 

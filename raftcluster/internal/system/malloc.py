@@ -23,7 +23,10 @@ LARGE_BYTES: Final = 2 * 1024 * 1024
 Copies of a full log entry stay below this size.
 """
 SPARE_BYTES: Final = 4 * LARGE_BYTES
-"""Free memory that a malloc arena keeps at its end, so that the next log entry can reuse pages that are mapped."""
+"""Free memory that a malloc arena may keep at its end.
+
+This lets the next log entry reuse pages that are already mapped.
+"""
 TRIM_SECONDS: Final = 60.0
 """Interval at which a `Trimmer` returns free pages to the system."""
 _TRIM_THRESHOLD: Final = -1  # M_TRIM_THRESHOLD, M_MMAP_THRESHOLD and M_ARENA_MAX of malloc.h

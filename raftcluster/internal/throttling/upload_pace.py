@@ -1,8 +1,8 @@
-"""Sizes the commands that carry a large document through the log, so that they do not delay other commands much.
+"""Adaptive chunk sizes for uploading a large document through the log, so that other commands are not delayed much.
 
-An upload sends one command per step, and waits until it has reached all linked members except observers and
-unresponsive (*frozen*) ones. The fastest step so far gives the fixed cost of network latency and disks. Any time that a
-step takes beyond that is the time for which its bytes saturated a network path.
+An upload sends one command per step, and waits until that command has reached all linked members except observers and
+unresponsive (*frozen*) ones. The fastest step so far gives the fixed cost of network latency and disks. Any additional
+time that a step takes is time during which its bytes saturated a network path.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ LAN_SECONDS: Final = 0.002
 
 
 def is_frozen(silence: float, round_trip: float) -> bool:
-    """Return True if a member's `silence`, in seconds since a ping, is too long to be explained by congestion.
+    """Return True if a member has been silent for too long for congestion to be the cause.
 
-    On a long-distance path, a ping may be queued behind a large step, but the member's own pings still arrive.
+    `silence` is the number of seconds since a ping. On a long-distance path, a ping may be queued behind a large upload
+    step, but the member's own pings still arrive.
     """
     return silence > (2 * BUSY_SECONDS if round_trip < LAN_SECONDS else 1.5 * PING_SECONDS)
 

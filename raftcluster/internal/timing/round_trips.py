@@ -30,7 +30,10 @@ TCP, TLS, the hellos and the query take four. The others allow for packet loss.
 """
 
 LONGEST_SECONDS: Final = 0.5
-"""Cap on the round-trip time used for scaling. Beyond it, checks on a follower could hardly meet their deadline."""
+"""Cap on the round-trip time used for scaling timeouts.
+
+With a longer round trip, greylist checks on a follower could hardly meet their deadline.
+"""
 
 
 def stretched(seconds: float, count: float, round_trip: float) -> float:
@@ -39,5 +42,5 @@ def stretched(seconds: float, count: float, round_trip: float) -> float:
 
 
 def for_new_streams(seconds: float, round_trips: Iterable[float]) -> float:
-    """Return the timeout for the answers of several members, each of which is queried on a new stream."""
+    """Return how long to wait for the answers when several members are each queried on a new stream."""
     return stretched(seconds, NEW_STREAM, max(round_trips, default=0.0))

@@ -57,7 +57,7 @@ def check_today(today: str, wall: float) -> None:
 
 
 class Perishable(ABC):
-    """An extension with irreplaceable data that expires, which a single wrong clock must not delete."""
+    """An extension whose data expires and is irreplaceable, so one host's wrong clock must not cause its deletion."""
 
     @abstractmethod
     def lifetime_ms(self, tables_of: Callable[[str], ReadTables]) -> int | None:
@@ -78,7 +78,7 @@ def believed_ms(members: int, perishables: Iterable[Perishable], tables_of: Call
 
 
 class Rewindable(ABC):
-    """An extension whose rows would do harm if they were dated in the future."""
+    """An extension whose rows must be adjusted when cluster time is set back, because future dates would do harm."""
 
     @abstractmethod
     def rewind(self, tables_of: Callable[[StateMachine], Tables], time: int) -> None:

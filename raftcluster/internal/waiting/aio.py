@@ -39,7 +39,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 _NOTICEABLE_SECONDS = 0.1
-"""Threshold for the time that a call spends waiting for a thread. A longer wait is deducted from its deadline."""
+"""Time that a call may wait for a thread without penalty. A longer wait is deducted from the call's deadline."""
 
 
 def twin(call: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
@@ -298,7 +298,10 @@ class LoopThread:
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 
     def is_running(self) -> bool:
-        """Return whether the loop is running. It is not after `close`, or in a fork, where `run` would hang forever."""
+        """Return whether the loop is running.
+
+        The result is False after `close` and in a forked child, where `run` would hang forever.
+        """
         return self._thread.is_alive()
 
     def is_current(self) -> bool:
@@ -368,7 +371,7 @@ class Mailbox:
 
 
 class Answers(Mailbox):
-    """Resolves the futures of one event loop from any thread, with `put(future, *answer)`.
+    """Lets any thread resolve the futures of one event loop, by calling `put(future, *answer)`.
 
     A future's result is the tuple `answer`, or the empty tuple if it timed out. All futures share one timer, because a
     timer for each would make a short call 10% slower.

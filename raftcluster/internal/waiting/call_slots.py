@@ -19,11 +19,14 @@ from weakref import WeakValueDictionary
 from raftcluster.errors import OutcomeUnknown, Unavailable
 
 CALLS_AT_ONCE: Final = 24
-"""Maximum number of calls of each kind in flight per loop. A 0.4 node accepts only 64 calls from one worker."""
+"""Maximum number of concurrent calls of each kind per event loop.
+
+A node of release 0.4 accepts only 64 calls from one worker.
+"""
 
 
 class SlotQueue:
-    """The slots for one kind of call, and the tasks waiting for them. Only used by their event loop."""
+    """A semaphore that limits concurrent calls of one kind. Only its event loop may use it."""
 
     def __init__(self) -> None:
         self._free = CALLS_AT_ONCE
@@ -88,7 +91,7 @@ class SlotQueue:
 
 
 class CallSlots:
-    """The slots of all event loops. Calls of one kind never wait for those of another."""
+    """The `SlotQueue` for each event loop and kind of call. Calls of one kind never wait for those of another."""
 
     def __init__(self) -> None:
         self._queues: WeakValueDictionary[object, SlotQueue] = WeakValueDictionary()

@@ -42,11 +42,11 @@ class MachineQuery(Protocol):
 
 
 class TwinCursor(Cursor[T_co], AwaitedCursor, Protocol[T_co]):
-    """A cursor that serves both threads and tasks."""
+    """A cursor with both blocking and async methods, so that threads and asyncio tasks can use it."""
 
 
 class StreamCursor(Generic[T]):
-    """A `TwinCursor` over the items of a state machine of this node."""
+    """A cursor over the numbered items of one of this node's state machines, for both threads and asyncio tasks."""
 
     def __init__(
         self,
@@ -117,11 +117,11 @@ class StreamCursor(Generic[T]):
 
 
 class ConsumerCursor(Generic[T]):
-    """A `TwinCursor` for a consumer of the stream that `items` reads. The cluster stores the consumer's position.
+    """A cursor for a consumer whose position in the stream is stored in the cluster. It wraps the cursor `items`.
 
     Asking for the next item acknowledges the previous one. After every `batch` items, and when there are no more to
     take, the position is committed before anything else is delivered. This bounds how many items are redelivered after
-    a crash.
+    a crash. Both threads and asyncio tasks can use the cursor.
     """
 
     def __init__(

@@ -75,5 +75,5 @@ class Doorbell:
         self._rung_in = self._round
 
     def answer(self) -> None:
-        """Signal that the reader is about to take the items, so that the next `ring` wakes it again."""
+        """Record that the reader is about to take the items, so that the next `ring` wakes it again."""
         self._round = object()

@@ -30,13 +30,13 @@ from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, run_b
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.05
-"""Polling interval of the first waiter in a line if changes are not signaled, as with a node of release 0.2."""
+"""Interval at which the first waiter in a queue polls if changes are not signaled, as with a node of release 0.2."""
 RETRY_SECONDS: Final = 0.1
 """Delay before a waiter retries when the cluster or the node did not answer."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
 """Delay after an unsuccessful attempt, because the time on the waiter's node may be ahead of the leader's."""
 INVITED: Final = 8
-"""Maximum number of waiters in a line that make their attempts concurrently.
+"""Maximum number of waiters in one queue that may try to acquire the resource concurrently.
 
 An unrelated read has to wait while the nodes apply the waiters' commands, and also needs one of the loop's
 `CALLS_AT_ONCE` slots. `benchmarks.waiting` measures that delay.
@@ -48,7 +48,7 @@ class NotRepeatable(OutcomeUnknown):
 
 
 class Outlook(NamedTuple):
-    """The availability of a resource, as the first waiter in a line found it in the tables."""
+    """The availability of a resource, as read from the tables by the first waiter in its queue."""
 
     free: int
     """Number of attempts that can succeed now."""
@@ -58,7 +58,7 @@ class Outlook(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Waiter(Generic[T]):
-    """A thread or task in a line."""
+    """A thread or task in a wait queue."""
 
     wake: Wake
     look: Callable[[], Awaitable[Outlook]]
@@ -71,12 +71,12 @@ _Line = OrderedDict[_Waiter[Any], None]
 
 
 class Lines:
-    """The lines of waiters for one state machine, in one node or worker. Thread-safe."""
+    """The wait queues (*lines*) for the resources of one state machine, in one node or worker. Thread-safe."""
 
     def __init__(self, *, is_signalled: bool = True) -> None:
-        """Create the lines, without any waiters.
+        """Create an empty set of wait queues.
 
-        If `is_signalled` is True, the owner must call `signal` after each change. Otherwise the lines poll.
+        If `is_signalled` is True, the owner must call `signal` after each change. Otherwise the waiters poll.
         """
         self._is_signalled = is_signalled
         self._is_closed = False
@@ -136,7 +136,10 @@ class Lines:
         return await self._wait(name, seconds, _Waiter(TaskWake(), look, attempt))
 
     def signal(self, index: int = 0) -> None:
-        """Make the head of each line check again. Ignores `index`, so it can serve as a `Host.on_apply` callback."""
+        """Wake the first waiter in each queue, so that it checks the tables again.
+
+        `index` is ignored, so this method can serve as a `Host.on_apply` callback.
+        """
         with self._lock:
             self._changes += 1
             for line in self._lines.values():
@@ -160,7 +163,10 @@ class Lines:
         self._followers.close()
 
     def _expect_signals(self) -> bool:
-        """Return whether every further change will be signaled. The head of a line checks this before it waits."""
+        """Return whether every further change will be signaled.
+
+        The first waiter in a queue checks this before it waits.
+        """
         return self._is_signalled
 
     async def _wait(self, name: str, seconds: float, waiter: _Waiter[T]) -> T:
@@ -217,7 +223,8 @@ class Lines:
     async def _pause(self, line: _Line, waiter: _Waiter[T]) -> float:
         """Return how many seconds the waiter can sleep.
 
-        The head of a line first checks the tables, and invites waiters to make an attempt if any can succeed.
+        The first waiter in a queue checks the tables beforehand, and wakes as many waiters as can succeed, up to
+        `INVITED`.
         """
         with self._lock:
             if next(iter(line)) is not waiter:
@@ -234,7 +241,7 @@ class Lines:
 
     @contextmanager
     def _place(self, name: str, waiter: _Waiter[T]) -> Iterator[_Line]:
-        """Keep the waiter in its line during the block. A waiter that is alone in its line starts with an attempt."""
+        """Keep the waiter in its queue during the block. A waiter that is alone in its queue starts with an attempt."""
         with self._lock:
             line = self._lines.setdefault((name, waiter.wake.loop), OrderedDict([(waiter, None)]))
             line[waiter] = None
@@ -245,7 +252,7 @@ class Lines:
             self._leave(name, waiter)
 
     def _leave(self, name: str, waiter: _Waiter[T]) -> None:
-        """Remove the waiter from its line if it is still there. Never leaves an empty line, even if interrupted."""
+        """Remove the waiter from its queue if it is still there. Never leaves an empty queue, even if interrupted."""
         key = (name, waiter.wake.loop)
         with self._lock:
             line = self._lines.get(key)

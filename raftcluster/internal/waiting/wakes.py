@@ -1,4 +1,4 @@
-"""Signals with which any thread can wake one waiting thread or task.
+"""Wakeup signals that any thread can send to one waiting thread or task.
 
 The waiter calls `clear`, checks its condition, and then calls `wait`, so it cannot miss a signal that arrives after the
 check. `ThreadWake` and `TaskWake` have the same methods, so that one coroutine can serve both threads and tasks: see
