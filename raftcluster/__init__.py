@@ -138,7 +138,7 @@ __version__: typing.Final = version.VERSION
 former_names.register()
 
 
-_HOMES: typing.Final = {
+_LAZY_EXPORTS: typing.Final = {
     "raftcluster.assembly.client": "Client",
     "raftcluster.assembly.operations": "join rejoin request_certificate restore scrub",
     "raftcluster.consensus.pysyncobj_adapter": "ENGINE_VERSION",
@@ -198,13 +198,13 @@ _HOMES: typing.Final = {
 """Maps each module to the public names that it defines. They are imported lazily, on first use."""
 
 if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `import name as name` as public.
-    __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_HOMES.values()).split() + ["backup"]
+    __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_LAZY_EXPORTS.values()).split() + ["backup"]
 
 
 def __getattr__(name: str) -> typing.Any:
     if name == "backup":
         return former_names.load("raftcluster.backup")
-    for module, names in _HOMES.items():
+    for module, names in _LAZY_EXPORTS.items():
         if name in names.split():
             found = globals()[name] = getattr(former_names.load(module), name)
             return found

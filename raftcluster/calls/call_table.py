@@ -43,7 +43,7 @@ Methods = tuple[Callable[Concatenate[Any, P], T], Callable[Concatenate[Any, P], 
 """A client method and its asyncio version."""
 _NOT_SET: Final = os.urandom(16)
 """A sentinel that is sent to the node in place of the caller's `default` argument. No stored value equals it."""
-_FORMS_KEPT: Final = 64
+_MAX_CACHED_PATTERNS: Final = 64
 """Maximum number of valid argument patterns (positional count and keyword names) that each method caches."""
 
 
@@ -250,11 +250,11 @@ def _binder(api: Callable[..., object]) -> Callable[[tuple[Any, ...], dict[str, 
 
     def by_name(arguments: tuple[Any, ...], more: dict[str, Any]) -> dict[str, Value]:
         # Binding is slow, but its success depends only on the argument pattern, and an application uses few patterns.
-        form = (len(arguments), *more)
-        if form not in accepted:
+        pattern = (len(arguments), *more)
+        if pattern not in accepted:
             inspect.signature(api).bind(None, *arguments, **more)
-            if len(accepted) < _FORMS_KEPT:
-                accepted.add(form)
+            if len(accepted) < _MAX_CACHED_PATTERNS:
+                accepted.add(pattern)
         return dict(zip(positional, arguments, strict=False), **more)
 
     return by_name

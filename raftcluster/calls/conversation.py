@@ -48,7 +48,7 @@ This applies even if the call's `patience`, its timeout for a node that is down,
 """
 UNRESOLVED_CALLS: Final = 16_384
 """Maximum number of calls with an unknown outcome whose first attempts a worker remembers."""
-_BEFORE_REPEATING: Final = "look at `raftcluster status` before you repeat it"
+_CHECK_BEFORE_RETRY: Final = "look at `raftcluster status` before you repeat it"
 
 Answer = tuple[int, Value]
 """The kind and the value of an answer. The value of an ERROR is the exception."""
@@ -169,7 +169,7 @@ class PendingCall:
             return error
         if self.is_repeated and isinstance(error, Unavailable | Refusal | NodeTooOld):
             # Only the retry is known not to have been applied. The first attempt may have been.
-            error = Disconnected(error.message, subject=error.subject, remedy=_BEFORE_REPEATING)
+            error = Disconnected(error.message, subject=error.subject, remedy=_CHECK_BEFORE_RETRY)
         if isinstance(error, OutcomeUnknown) and self.attempts is not None and self.outgoing.id is not None:
             self.attempts.note_unresolved(bytes(self.outgoing.id), self.first_index)
         return error
@@ -178,7 +178,7 @@ class PendingCall:
 class Conversation:
     """The state of one thread's pending calls, which are sent on one socket at a time. Only that thread may use it."""
 
-    __slots__ = ("_down_since", "_least_patience", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
+    __slots__ = ("_down_since", "_min_down_timeout", "_minor", "_node", "_unsent", "is_clean", "out", "pending")
 
     def __init__(self, node: KnownNode) -> None:
         self.pending: dict[int, PendingCall] = {}
@@ -192,7 +192,7 @@ class Conversation:
         # The release of the node that greeted the current socket, or None if there is no greeted socket.
         self._minor: int | None = None
         # Lower bound on every call's `patience`. Infinite while there is a socket to a node that has answered.
-        self._least_patience = 0.0
+        self._min_down_timeout = 0.0
         self._down_since = -math.inf
 
     # ---- Requests from callers
@@ -224,7 +224,7 @@ class Conversation:
         arrived, the pending calls are queued for sending.
         """
         self._minor = minor
-        self._least_patience = GREETING_SECONDS if minor is None and self._node.about is None else math.inf
+        self._min_down_timeout = GREETING_SECONDS if minor is None and self._node.about is None else math.inf
         if minor is not None:
             for pending in list(self.pending.values()):
                 if pending.is_repeated or not pending.is_sent:  # `NodeSocket.exchange` may have sent it already.
@@ -265,10 +265,10 @@ class Conversation:
 
     def on_no_socket(self, now: float, *, is_refused: bool = False) -> None:
         """Record that the socket was lost or could not be opened, and fail the calls that cannot be retried."""
-        if self._minor is not None or (self._least_patience == math.inf and not is_refused):
+        if self._minor is not None or (self._min_down_timeout == math.inf and not is_refused):
             self._down_since = now
         self._minor = None
-        self._least_patience = 0.0
+        self._min_down_timeout = 0.0
         self._unsent.clear()
         self.out.clear()
         for pending in list(self.pending.values()):
@@ -285,12 +285,12 @@ class Conversation:
     def expire(self, now: float) -> float:
         """Fail the overdue calls, and return the seconds until the next one may expire."""
         next_end = math.inf
-        is_down = self._least_patience < math.inf
+        is_down = self._min_down_timeout < math.inf
         for pending in list(self.pending.values()):
             end = pending.deadline
             if is_down:
-                patience = max(pending.outgoing.patience, self._least_patience)
-                end = min(end, max(pending.since, self._down_since) + patience)
+                down_timeout = max(pending.outgoing.patience, self._min_down_timeout)
+                end = min(end, max(pending.since, self._down_since) + down_timeout)
             if now >= pending.deadline:
                 self._give_up(pending, self._time_out(pending))
             elif now >= end:
@@ -351,9 +351,9 @@ class Conversation:
         """Return the error for a call that received no answer."""
         node = self._node
         call = pending.outgoing.call
-        if not pending.is_sent and self._least_patience < math.inf and not node.is_closed:
+        if not pending.is_sent and self._min_down_timeout < math.inf and not node.is_closed:
             return node.unreachable_error()
         is_read = pending.items is not None or (call.is_read_only and not call.is_stream)
         if not pending.is_sent or (is_read and node.is_worker):
             return Unavailable(f"{call.name}: {text}", subject=node.path, remedy="ask again")
-        return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=_BEFORE_REPEATING)
+        return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=_CHECK_BEFORE_RETRY)

@@ -74,7 +74,7 @@ class NodeClient(ABC):
         `timeout` applies to calls that are not given a deadline. If it is None, each call uses its own default.
         """
         self.path = os.fspath(path)
-        self._lasting_paths = {self.path: lasting_path(path)}
+        self._resolved_paths = {self.path: lasting_path(path)}
         self.timeout = timeout
         self._calls: dict[str, Call] = {}
         self._errors: dict[str, type[Rejected]] = {}
@@ -83,7 +83,7 @@ class NodeClient(ABC):
     @property
     def _socket_path(self) -> str:
         """`path`, resolved against the original working directory. A path assigned later is used as it is."""
-        return self._lasting_paths.get(self.path, self.path)
+        return self._resolved_paths.get(self.path, self.path)
 
     def know(self, *tables: KnownCalls) -> None:
         """Register the deadlines and errors of the calls in `tables`. Unregistered calls work too, with defaults."""
@@ -234,7 +234,7 @@ class WorkerBacklog:
     def keep_failed(self, connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> bool:
         """Queue a call that failed with one of the errors in `UNDELIVERED`. Return False if the backlog is full."""
         self._has_failed = True
-        return self.keep(_repetition(connection, outgoing, error))
+        return self.keep(_call_for_retry(connection, outgoing, error))
 
     def count(self, call: Call, *labels: Value) -> None:
         """Increment the count with these labels.
@@ -317,7 +317,7 @@ class WorkerBacklog:
             value = error
         self._has_failed = kind == ERROR and isinstance(value, UNDELIVERED)
         if self._has_failed:
-            self._calls[0] = _repetition(connection, outgoing, value)
+            self._calls[0] = _call_for_retry(connection, outgoing, value)
             return
         self._calls.popleft()
         # An older node cannot accept the counts, so they are dropped silently.
@@ -331,7 +331,7 @@ class WorkerBacklog:
             self._calls.append(OutgoingCall(Call(name), {"counts": rows, "since": since}, os.urandom(ID_BYTES), 0, 0))
 
 
-def _repetition(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> OutgoingCall:
+def _call_for_retry(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> OutgoingCall:
     """Return the call to add to the backlog in place of one that failed.
 
     This is normally the same call. However, a node older than 0.6 that was paused still executes what it was sent, and

@@ -76,7 +76,7 @@ RELEASES: Final = (
 MINOR: Final = RELEASES[-1].minor
 
 RESTART_NODE: Final = "restart the node: it runs an older version than this process"
-_DISPENSABLE: Final = ("applied", "author", "caller", "force", "look_at")
+_OMITTABLE: Final = ("applied", "author", "caller", "force", "look_at")
 """Arguments that can be omitted for an older node, because that node does what was asked even without them."""
 
 
@@ -96,7 +96,7 @@ def for_older_node(minor: int, call: str, arguments: Value) -> Value:
         if not isinstance(arguments, dict):
             continue
         for name in added.arguments.get(call, ()):
-            if not arguments.get(name) or (is_lacking and name in _DISPENSABLE):
+            if not arguments.get(name) or (is_lacking and name in _OMITTABLE):
                 arguments = {other: value for other, value in arguments.items() if other != name}
             elif is_lacking:
                 text = f"the argument {name} of {call} needs a node of release {added.release}"

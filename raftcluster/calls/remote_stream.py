@@ -131,9 +131,9 @@ class RemoteCursor:
 
     # ---- The connection's thread, and `begin`
 
-    def _request(self, patience: float) -> None:
+    def _request(self, down_timeout: float) -> None:
         assert self._connection is not None
-        outgoing = OutgoingCall(self._call, self._arguments, None, math.inf, patience)
+        outgoing = OutgoingCall(self._call, self._arguments, None, math.inf, down_timeout)
         self._number = self._connection.send(outgoing, self._on_answer)
 
     def _on_answer(self, kind: int, value: Value) -> None:

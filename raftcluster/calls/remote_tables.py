@@ -23,7 +23,7 @@ Read = tuple[Value, ...]
 """One read: (table, key), or (table, start, stop, limit) for a scan."""
 
 
-class _Unread(BaseException):
+class _RowNotFetched(BaseException):
     """Aborts the query function. As a `BaseException`, it is not caught by the function's `except Exception`."""
 
 
@@ -43,7 +43,7 @@ class _Rows:
 
     def _read(self, wanted: Read) -> Value:
         if wanted not in self._rows:
-            raise _Unread(wanted)
+            raise _RowNotFetched(wanted)
         return self._rows[wanted]
 
 
@@ -59,6 +59,6 @@ async def run_query(
     while True:
         try:
             return run_scoped(read, _Rows(dict(zip(wanted, found, strict=True))), now)
-        except _Unread as unread:
+        except _RowNotFetched as unread:
             wanted.append(unread.args[0])
         _, found = await rows(wanted)

@@ -152,7 +152,7 @@ class SharedSocket:
 
     def _turn(self) -> None:
         """Run one iteration of the loop: send new calls, wait for activity, and dispatch the answers."""
-        self._keep_wakers()
+        self._ensure_wakers()
         self._take_queue()
         now = time.monotonic()
         if self._socket is None and now >= self._connect_at:
@@ -172,7 +172,7 @@ class SharedSocket:
         self._read(ready)
         self._wake_loops()
 
-    def _keep_wakers(self) -> None:
+    def _ensure_wakers(self) -> None:
         """Create the socket pair that wakes the thread, if there is none or it was closed."""
         if not self._wakers or self._wakers[0].fileno() < 0:
             self._wakers = ()

@@ -54,9 +54,9 @@ class SocketPool:
         # One entry for each thread that is making a call, with its socket.
         self._busy: dict[Conversation | PendingCall, NodeSocket | None] = {}
         # Threads that could not connect. The first one gets the next idle socket.
-        self._line: list[Flag] = []
+        self._waiters: list[Flag] = []
         # Whether the newest socket's descriptor was in the upper half of the allowed range.
-        self._is_crowded = False
+        self._descriptors_are_scarce = False
 
     @property
     def is_busy(self) -> bool:
@@ -65,7 +65,7 @@ class SocketPool:
 
     def run_one(self, pending: PendingCall, other_way: OtherWay) -> list[PendingCall]:
         """Make a single call like `run`, with a fast path if a socket is idle."""
-        if self._line or (socket := self.take_idle()) is None:
+        if self._waiters or (socket := self.take_idle()) is None:
             return self.run((pending,), other_way)
         try:
             self._busy[pending] = socket
@@ -95,10 +95,10 @@ class SocketPool:
         try:
             self._busy[conversation] = None
             if first is not None:
-                self._converse(first, conversation)
+                self._run_conversation(first, conversation)
             # After a node restart all sockets are dead, so try the next one without a delay.
-            while conversation.pending and not self._line and (socket := self.take_idle()):
-                self._converse(socket, conversation)
+            while conversation.pending and not self._waiters and (socket := self.take_idle()):
+                self._run_conversation(socket, conversation)
             if conversation.pending:
                 self._keep_connecting(conversation, other_way)
         finally:
@@ -139,7 +139,7 @@ class SocketPool:
         for socket in self._busy.copy().values():
             if socket is not None:
                 socket.socket.interrupt()
-        for turn in self._line.copy():
+        for turn in self._waiters.copy():
             turn.set()
 
     def _keep_connecting(self, conversation: Conversation, other_way: OtherWay) -> None:
@@ -153,11 +153,11 @@ class SocketPool:
                 turn.clear()
                 if self._node.is_closed:
                     conversation.fail_all("the worker's connection was closed")
-                elif self._line[:1] == [turn] and (socket := self.take_idle()):
-                    self._leave_line(turn)
-                    self._converse(socket, conversation)
+                elif self._waiters[:1] == [turn] and (socket := self.take_idle()):
+                    self._leave_queue(turn)
+                    self._run_conversation(socket, conversation)
                 elif socket := self._connect(conversation, other_way):
-                    self._converse(socket, conversation, turn)
+                    self._run_conversation(socket, conversation, turn)
                 elif self._node.failure is None:
                     conversation.on_socket(None)  # The node is up, so the calls may wait until their deadline.
                 else:
@@ -165,12 +165,12 @@ class SocketPool:
                 seconds_left = conversation.expire(time.monotonic())
                 if not conversation.pending or other_way.is_connected():
                     return
-                if turn not in self._line:
-                    self._line.append(turn)
-                    self._call_next()
+                if turn not in self._waiters:
+                    self._waiters.append(turn)
+                    self._wake_next()
                 turn.wait(min(pause, seconds_left))
         finally:
-            self._leave_line(turn)
+            self._leave_queue(turn)
 
     def _connect(self, conversation: Conversation, other_way: OtherWay) -> NodeSocket | None:
         """Return a new socket, or None if connecting fails or the free descriptors are reserved for the application."""
@@ -179,7 +179,7 @@ class SocketPool:
             if socket is None:
                 return None
             open_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-            self._is_crowded = socket.socket.fileno() >= open_files // 2
+            self._descriptors_are_scarce = socket.socket.fileno() >= open_files // 2
             if self._may_have_socket(conversation):
                 return socket
             socket.socket.close()
@@ -191,9 +191,9 @@ class SocketPool:
 
         When descriptors are scarce, only the `KEPT_SOCKETS` oldest callers may.
         """
-        return not self._is_crowded or conversation in islice(self._busy.copy(), KEPT_SOCKETS)
+        return not self._descriptors_are_scarce or conversation in islice(self._busy.copy(), KEPT_SOCKETS)
 
-    def _converse(self, socket: NodeSocket, conversation: Conversation, turn: Flag | None = None) -> None:
+    def _run_conversation(self, socket: NodeSocket, conversation: Conversation, turn: Flag | None = None) -> None:
         """Run the conversation on the socket until its calls finish or the socket is lost.
 
         `turn` is the caller's place in the queue for idle sockets, which it keeps until the node has sent its greeting.
@@ -204,7 +204,7 @@ class SocketPool:
             conversation.on_socket(socket.minor)
             while conversation.pending and not self._node.is_closed:
                 if turn is not None and socket.minor is not None:
-                    self._leave_line(turn)
+                    self._leave_queue(turn)
                 socket.write(conversation)
                 seconds_left = conversation.expire(time.monotonic())
                 if conversation.pending:
@@ -237,16 +237,16 @@ class SocketPool:
         self._idle.append(socket)
         if self._node.is_closed:  # `close` may have run before the socket was returned.
             self.close_idle()
-        if self._line:
-            self._call_next()
+        if self._waiters:
+            self._wake_next()
 
-    def _leave_line(self, turn: Flag) -> None:
+    def _leave_queue(self, turn: Flag) -> None:
         with suppress(ValueError):  # The thread is not in the queue.
-            self._line.remove(turn)
-            self._call_next()
+            self._waiters.remove(turn)
+            self._wake_next()
 
-    def _call_next(self) -> None:
+    def _wake_next(self) -> None:
         """Wake the first queued thread if there is an idle socket for it."""
         if self._idle:
-            for turn in self._line[:1]:
+            for turn in self._waiters[:1]:
                 turn.set()

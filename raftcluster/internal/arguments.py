@@ -18,9 +18,9 @@ from raftcluster.errors import Rejected
 
 _HOST_AND_PORT: Final = re.compile(r"(.*\]|[^:]*):0*([0-9]{1,5})")
 _HOST: Final = re.compile(r"[^\s\[\]]+")
-_SHELL_SIGN: Final = re.compile(r"[;&|$`<>()]")
+_SHELL_METACHARACTER: Final = re.compile(r"[;&|$`<>()]")
 _SCHEME: Final = re.compile(r"^(inet:|[a-z]+://)")
-_LAST_PORT: Final = 65_535
+_MAX_PORT: Final = 65_535
 _SWITCHES: Final = {
     **dict.fromkeys(("yes", "y", "true", "t", "on", "1"), True),
     **dict.fromkeys(("no", "n", "false", "f", "off", "0"), False),
@@ -61,9 +61,9 @@ def to_address(given: object, name: str, default_port: int | None = None) -> tup
     if isinstance(given, str) and (found := split_address(given)):
         pair = found.host, default_port if found.port is None else found.port
     match pair:
-        case [str(host), int(), *_] if sign := _SHELL_SIGN.search(host):
-            remedy = f"give a host name or an IP address, without {sign[0]}"
-        case [str(host), int(port), *_] if 0 <= port <= _LAST_PORT:  # The address of an IPv6 socket has four parts.
+        case [str(host), int(), *_] if special := _SHELL_METACHARACTER.search(host):
+            remedy = f"give a host name or an IP address, without {special[0]}"
+        case [str(host), int(port), *_] if 0 <= port <= _MAX_PORT:  # The address of an IPv6 socket has four parts.
             return host, port
         case _ if isinstance(given, str):
             remedy = f"write {spell_address(given)}"
@@ -81,7 +81,7 @@ def split_address(text: str) -> WrittenAddress | None:
     if found := _HOST_AND_PORT.fullmatch(host):
         host = found[1]
         port = int(found[2])
-        if port > _LAST_PORT:
+        if port > _MAX_PORT:
             return None
     # The brackets need not be balanced, because the first and last entries of a list such as [a, b] have only one.
     host = host.strip("[]")
@@ -104,7 +104,7 @@ def spell_address(text: str, prefix: str = "") -> str:
     elif (found := split_address(text)) and found.port is None:
         spellings.append(f"[{found.host}]:PORT" if ":" in found.host else f"{found.host}:PORT")
     if not spellings:
-        return f"{prefix}HOST:PORT, with a port up to {_LAST_PORT}, and an IPv6 address in brackets"
+        return f"{prefix}HOST:PORT, with a port up to {_MAX_PORT}, and an IPv6 address in brackets"
     return " or ".join(prefix + spelling for spelling in spellings)
 
 
@@ -245,7 +245,7 @@ def wide_encoding(content: bytes) -> str | None:
     """
     for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
         head = content[:256].decode(encoding, "replace")
-        if head.startswith("\ufeff") or 2 * sum("\t" <= sign <= "~" for sign in head) > len(head):
+        if head.startswith("\ufeff") or 2 * sum("\t" <= char <= "~" for char in head) > len(head):
             return encoding
     return None
 

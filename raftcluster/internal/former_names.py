@@ -37,11 +37,11 @@ FORMER: Final = {
 
 A former package only needs an entry if it defined names of its own. The entry must come before those of its modules.
 """
-_PRESENT_PACKAGES: Final = ("raftcluster.server",)
+_EXISTING_PACKAGES: Final = ("raftcluster.server",)
 """Packages that still exist although one of their modules has moved. Importing one of them loads nothing else."""
 
 
-class _StandIn(ModuleType):
+class _ModuleProxy(ModuleType):
     """A lazy proxy for a module, registered under its former name."""
 
     def __init__(self, former: str, current: str) -> None:
@@ -79,9 +79,9 @@ def register(names: Mapping[str, str] = FORMER) -> None:
     """Make modules and their packages importable under their former names, without importing the moved modules."""
     for former, current in names.items():
         package, _, name = former.rpartition(".")
-        if package in _PRESENT_PACKAGES:
+        if package in _EXISTING_PACKAGES:
             load(package)
         elif package not in sys.modules:
             register({package: current.rpartition(".")[0]})
-        module = sys.modules[former] = _StandIn(former, current)
+        module = sys.modules[former] = _ModuleProxy(former, current)
         setattr(sys.modules[package], name, module)

@@ -137,7 +137,9 @@ def test_threads_take_turns_if_there_are_few_descriptors_and_no_further_thread(n
         first = pool.submit(worker.greylist.check, **MAIL)
         on_verdict = held.get(timeout=60)
         second = pool.submit(worker.config.keys)
-        eventually(lambda: worker.connection()._pool._line, what="the second thread waits for the first one's socket")
+        eventually(
+            lambda: worker.connection()._pool._waiters, what="the second thread waits for the first one's socket"
+        )
         on_verdict(expected, None)
         assert [first.result(60), second.result(60)] == [expected, []]
 

@@ -108,7 +108,7 @@ class Job:
         self.code = code
         self._jobs = jobs
         self._remedy = remedy
-        self._patience = patience
+        self._grace_seconds = patience
         self._probe = probe
         self._next_probe_at = 0.0
         self._is_reproduced = False  # Whether a probe has failed since the last success.
@@ -126,7 +126,7 @@ class Job:
     def trouble(self) -> str:
         """The text of the alarm, or "" if the job is healthy."""
         now = self._jobs.now
-        hang_seconds = max(HANG_SECONDS, self._patience)
+        hang_seconds = max(HANG_SECONDS, self._grace_seconds)
         if now - min(self._steps.copy().values(), default=now) >= hang_seconds:
             cause = f"a step has not advanced for {hang_seconds:g} s"
         elif self._keeps_failing() and not self._is_cleared_by_probe:
@@ -201,7 +201,7 @@ class Job:
 
     def _keeps_failing(self) -> bool:
         seconds = self._jobs.now - self._first_failed_at
-        return self.failures >= FAILURES and seconds >= max(FAILING_SECONDS, self._patience)
+        return self.failures >= FAILURES and seconds >= max(FAILING_SECONDS, self._grace_seconds)
 
 
 def _describe(error: BaseException) -> str:

@@ -91,12 +91,12 @@ class Supervision:
         with self._lock:
             texts = {part: text for part in self._failed if (text := part.trouble)}
             self._failed = set(texts)
-        troubles: dict[str, str] = {}
+        alarms: dict[str, str] = {}
         for code, text in sorted([*self.jobs.troubles(), *(("background", text) for text in texts.values())]):
-            troubles[code] = f"{troubles[code]}; {text}" if code in troubles else text
+            alarms[code] = f"{alarms[code]}; {text}" if code in alarms else text
         if time.monotonic() < self._refusal_ends:
-            troubles["workers-refused"] = self._refusal
-        return troubles
+            alarms["workers-refused"] = self._refusal
+        return alarms
 
 
 class SupervisedPart:
@@ -105,7 +105,7 @@ class SupervisedPart:
     def __init__(self, thread_name: str) -> None:
         self.name = thread_name
         self._supervision = Supervision.current()
-        self._trouble = ""
+        self._problem = ""
         # Monotonic time when the alarm clears. Infinite from a defect until the part works again.
         self._alarm_clears_at = -math.inf
         self._pause = 0.0
@@ -113,7 +113,7 @@ class SupervisedPart:
     @property
     def trouble(self) -> str:
         """A description of the thread's failure, or "" if the thread is healthy."""
-        return self._trouble if time.monotonic() < self._alarm_clears_at else ""
+        return self._problem if time.monotonic() < self._alarm_clears_at else ""
 
     def new_thread(self, work: Callable[[], object]) -> threading.Thread:
         """Return a daemon thread for `work`, not yet started. If `work` raises, the alarm stays until a restart."""
@@ -141,13 +141,13 @@ class SupervisedPart:
             self._alarm_clears_at = time.monotonic() + STEADY_SECONDS
             log.info("the thread %s no longer fails", self.name)
 
-    def _report(self, trouble: str, error: BaseException) -> None:
+    def _report(self, problem: str, error: BaseException) -> None:
         """Raise the alarm and log the exception. The alarm omits the message, which may quote mail or a secret."""
-        is_repeated = trouble == self.trouble
-        self._trouble = trouble
+        is_repeated = problem == self.trouble
+        self._problem = problem
         self._alarm_clears_at = math.inf
         self._supervision.add_failed(self)
-        log.error("%s", trouble, exc_info=None if is_repeated else error)
+        log.error("%s", problem, exc_info=None if is_repeated else error)
 
 
 def _block_sigpipe() -> None:

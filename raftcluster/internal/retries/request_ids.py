@@ -38,19 +38,19 @@ class _Ids:
     A task inherits this object, but gets no ids from it after the block has ended. A forked process gets none at all.
     """
 
-    def __init__(self, id_at: Callable[[int], bytes], *, is_of_program: bool = False) -> None:
+    def __init__(self, id_at: Callable[[int], bytes], *, is_user_block: bool = False) -> None:
         self.is_open = True
         self._id_at = id_at
         self._numbers = count(1)
         self._drawn = 0
         self._process = os.getpid()
-        self._is_of_program = is_of_program
+        self._is_user_block = is_user_block
         self._first_caller: object = None
 
     def draw(self) -> bytes | None:
         if not self._is_usable():
             return None
-        if self._is_of_program:
+        if self._is_user_block:
             self._warn_of_second_caller()
         number = next(self._numbers)
         self._drawn = number
@@ -116,7 +116,7 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
         ident = sha256(ident.encode("utf-8", "surrogatepass")).digest()[:ID_BYTES]
     first = ident.bytes if isinstance(ident, UUID) else ident
     check_request_id(first)
-    with _drawing_from(_Ids(partial(_derive, first, ""), is_of_program=True)):
+    with _drawing_from(_Ids(partial(_derive, first, ""), is_user_block=True)):
         yield
 
 
@@ -222,7 +222,7 @@ class RepeatedIds:
     """
 
     def __init__(self) -> None:
-        self._surrounding = _ids.get()
+        self._enclosing = _ids.get()
         self._drawn: dict[int, bytes] = {}
 
     def attempt(self) -> AbstractContextManager[None]:
@@ -231,7 +231,7 @@ class RepeatedIds:
 
     def _id(self, number: int) -> bytes:
         if number not in self._drawn:
-            drawn = None if self._surrounding is None else self._surrounding.draw()
+            drawn = None if self._enclosing is None else self._enclosing.draw()
             self._drawn[number] = drawn or os.urandom(ID_BYTES)
         return self._drawn[number]
 

@@ -93,7 +93,7 @@ def _register() -> None:
 
 
 def _release() -> None:
-    found = {*_known(), *_below(tuple(_paths))}
+    found = {*_registered_descriptors(), *_descriptors_under(tuple(_paths))}
     _descriptors.clear()
     _paths.clear()
     if found:
@@ -105,14 +105,14 @@ def _release() -> None:
         listener(owner)
 
 
-def _known() -> Iterator[int]:
+def _registered_descriptors() -> Iterator[int]:
     for descriptor, file in _descriptors.items():
         with suppress(OSError):  # It has been closed since.
             if _file(descriptor) == file:
                 yield descriptor
 
 
-def _below(paths: tuple[str, ...]) -> Iterator[int]:
+def _descriptors_under(paths: tuple[str, ...]) -> Iterator[int]:
     if not paths:
         return
     for name in os.listdir("/proc/self/fd"):

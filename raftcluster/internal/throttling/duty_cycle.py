@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-_LONGEST_REST_SECONDS: Final = 1.0
+_MAX_PAUSE_SECONDS: Final = 1.0
 """Cap on a `DutyCycle`'s pause, because callers block on `DutyCycle.step`."""
 
 
@@ -37,10 +37,10 @@ class DutyCycle:
         """Run the block once the previous step and its pause are over."""
         with self._lock:
             time.sleep(max(0.0, self._paused_until - time.monotonic()))
-            begun = self._clock()
+            started = self._clock()
             yield
-            rest = rest_after(self._clock() - begun, self._share, _LONGEST_REST_SECONDS)
-            self._paused_until = time.monotonic() + rest
+            pause = rest_after(self._clock() - started, self._share, _MAX_PAUSE_SECONDS)
+            self._paused_until = time.monotonic() + pause
 
     def skip_rest(self) -> None:
         """Let the next step start immediately."""

@@ -21,7 +21,7 @@ class QuietLog:
         self._clock = clock
         self._lock = threading.RLock()  # Reentrant, because a signal handler may log too.
         self._logged_at: dict[str, float] = {}
-        self._left_out: Counter[str] = Counter()
+        self._suppressed: Counter[str] = Counter()
 
     def warning(self, text: str, kind: str = "") -> None:
         """Log `text` with the count of lines suppressed before it, unless the same `kind` was logged too recently.
@@ -31,8 +31,8 @@ class QuietLog:
         with self._lock:
             now = self._clock()
             if kind in self._logged_at and now - self._logged_at[kind] < QUIET_SECONDS:
-                self._left_out[kind] += 1
+                self._suppressed[kind] += 1
                 return
             self._logged_at[kind] = now
-            left_out = self._left_out.pop(kind, 0)
-        self._log.warning("%s", f"{text} ({left_out} more like this)" if left_out else text)
+            suppressed = self._suppressed.pop(kind, 0)
+        self._log.warning("%s", f"{text} ({suppressed} more like this)" if suppressed else text)

@@ -35,7 +35,7 @@ class SlotQueue:
         # Monotonic time when a call last got an answer.
         self._answered = -math.inf
         # The error of the last call that was not answered.
-        self._trouble: Unavailable | None = None
+        self._last_error: Unavailable | None = None
 
     async def acquire(self, deadline: float) -> float:
         """Wait for a slot, and return the seconds left of `deadline`. Raises `Unavailable` if it expires first."""
@@ -62,12 +62,12 @@ class SlotQueue:
         try:
             if await turn and (left := seconds_left()) > 0:
                 return left
-            raise copy.copy(self._trouble) or Unavailable(
+            raise copy.copy(self._last_error) or Unavailable(
                 "the calls before this one were not answered in time", subject="cluster", remedy="ask again"
             )
         except BaseException:
             if turn.done() and not turn.cancelled() and turn.result():
-                self._pass_on()
+                self._hand_off_slot()
             raise
         finally:
             timer.cancel()
@@ -75,13 +75,13 @@ class SlotQueue:
     def release(self, error: BaseException | None) -> None:
         """Release the slot of a finished call. `error` is the call's error, or None if it succeeded."""
         if isinstance(error, Unavailable):
-            self._trouble = copy.copy(error)  # The copy has no traceback, which would keep this object alive.
+            self._last_error = copy.copy(error)  # The copy has no traceback, which would keep this object alive.
         elif not isinstance(error, OutcomeUnknown | asyncio.CancelledError):
-            self._trouble = None
+            self._last_error = None
             self._answered = time.monotonic()
-        self._pass_on()
+        self._hand_off_slot()
 
-    def _pass_on(self) -> None:
+    def _hand_off_slot(self) -> None:
         while self._waiting:
             turn = self._waiting.popleft()
             if not turn.done():

@@ -48,7 +48,7 @@ async def complete(
     try:
         value, error = await asyncio.shield(outcome)
     except asyncio.CancelledError:
-        await _outlast_cancellations(outcome)
+        await _wait_despite_cancellation(outcome)
         value, error = outcome.result() if outcome.done() else (None, None)
         if undo is not None and value is not None:
             with contextlib.suppress(RaftclusterError):  # Whatever cannot be released will expire.
@@ -59,7 +59,7 @@ async def complete(
     return value
 
 
-async def _outlast_cancellations(outcome: asyncio.Future[Any]) -> None:
+async def _wait_despite_cancellation(outcome: asyncio.Future[Any]) -> None:
     end = time.monotonic() + limits.CALL_SECONDS + 1.0
     while not outcome.done() and time.monotonic() < end:
         with contextlib.suppress(asyncio.CancelledError):
