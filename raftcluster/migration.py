@@ -60,13 +60,13 @@ class Migration:
             raise Rejected(
                 f"schema {old.schema} of {old.name!a} cannot migrate to schema {new.schema} of {new.name!a}",
                 subject=old.name,
-                remedy="keep the name and raise the schema",
+                remedy="keep the name and increase the schema",
             )
         if not is_migration(self.feature):
             raise Rejected(
                 f"the state machine {self.name!a:.80} has an invalid name or schema",
                 subject="machines",
-                remedy="use up to 32 lower case letters, digits and underscores, and a number of up to 9 digits",
+                remedy="use up to 32 lowercase letters, digits and underscores, and a number of up to 9 digits",
             )
 
     @property

@@ -9,7 +9,7 @@ from typing import Final
 
 _NETWORK_ADDRESS: Final = re.compile(r"\w+://.*|[^/]*:[0-9]+")
 _WORKER_SOCKET: Final = "the path that the node was given as Service(..., workers=PATH) or `serve --workers PATH`"
-_HANGS: Final = "its socket takes connections, so the node hangs, or its host is overloaded"
+_HANGS: Final = "its socket accepts connections, so the node is hung or its host is overloaded"
 
 
 def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
@@ -22,10 +22,10 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
     if _NETWORK_ADDRESS.fullmatch(path):
         return f"this is a network address, but only a node on the same host can be called: give {wanted}"
     if os.path.isdir(path):
-        return f"this is a directory, and no socket: give {wanted}"
+        return f"this is a directory, not a socket: give {wanted}"
     if is_worker:
         if is_silent:
-            return f"{_HANGS}; raftcluster status says what to do"
+            return f"{_HANGS}; run `raftcluster status` for advice"
         return f"start the node, and give {wanted}; `Node.open` alone has no sockets"
 
     from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
@@ -36,10 +36,10 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
         return f"{_HANGS}; {launcher.how_to('restart')}"
     if holder := lock_holder(directory):
         return (
-            f"process {holder} uses the directory, but has no control socket: a program that calls `Node.open` gets "
-            "one by using `raftcluster.Service` instead; otherwise see in its log what it waits for"
+            f"process {holder} is using the directory but has no control socket: if it calls `Node.open`, use "
+            "`raftcluster.Service` instead to get one; otherwise check its log for what it is waiting for"
         )
     return (
-        f"name the node's directory with -C, or {launcher.how_to('start')}; "
-        "if it does not start, raftcluster status says why"
+        f"specify the node's directory with -C, or {launcher.how_to('start')}; "
+        "if it does not start, `raftcluster status` shows why"
     )

@@ -125,7 +125,7 @@ class Call:
             raise Rejected(
                 f"the call {self.name} has no function that takes its extension as the first argument",
                 subject=self.name,
-                remedy="give run= a method as the class has it, not one that is bound to self",
+                remedy="pass an unbound method as run=, not one that is bound to self",
             )
 
     def method(self, owner: Any) -> Run:

@@ -48,7 +48,7 @@ This applies even if the call's `patience`, its timeout for a node that is down,
 """
 UNRESOLVED_CALLS: Final = 16_384
 """Maximum number of calls with an unknown outcome whose first attempts a worker remembers."""
-_CHECK_BEFORE_RETRY: Final = "look at `raftcluster status` before you repeat it"
+_CHECK_BEFORE_RETRY: Final = "check `raftcluster status` before you retry"
 
 Answer = tuple[int, Value]
 """The kind and the value of an answer. The value of an ERROR is the exception."""
@@ -342,9 +342,9 @@ class Conversation:
 
     def _time_out(self, pending: PendingCall) -> RaftclusterError:
         """Return the error for a call that timed out. Unlike `Disconnected`, this error ends a stream permanently."""
-        error = self._error(pending, "no answer came in time")
+        error = self._error(pending, "timed out waiting for an answer")
         if pending.outgoing.call.is_stream and isinstance(error, Disconnected):
-            return Unavailable(error.message, subject=error.subject, remedy="ask again")
+            return Unavailable(error.message, subject=error.subject, remedy="try again")
         return error
 
     def _error(self, pending: PendingCall, text: str) -> RaftclusterError:
@@ -355,5 +355,5 @@ class Conversation:
             return node.unreachable_error()
         is_read = pending.items is not None or (call.is_read_only and not call.is_stream)
         if not pending.is_sent or (is_read and node.is_worker):
-            return Unavailable(f"{call.name}: {text}", subject=node.path, remedy="ask again")
+            return Unavailable(f"{call.name}: {text}", subject=node.path, remedy="try again")
         return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=_CHECK_BEFORE_RETRY)

@@ -18,7 +18,7 @@ MINOR_0_5: Final = 4
 """The `minor` of release 0.5, the first whose nodes accept large frames and one socket per worker thread."""
 
 _MOUNT_FOLDER: Final = (
-    "a deleted socket is mounted here: mount its folder, since the node makes a new one at each start"
+    "a deleted socket is mounted here: mount its folder instead, since the node recreates the socket at each start"
 )
 
 # The last known value of each fact, by socket path. Later clients and forks of this process inherit the values.

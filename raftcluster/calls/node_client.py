@@ -265,7 +265,7 @@ class WorkerBacklog:
             self._wake.set()
             join_thread(thread, FLUSH_ANSWER_SECONDS)
             if self._calls or self._counts:
-                text = "the last worker was closed before its node had got all entries of the mail log, and all counts"
+                text = "the last worker was closed before its node had received all mail log entries and counts"
                 _warnings.warning(text, kind="closed")
 
     def _open_connections(self) -> list[NodeConnection]:
@@ -322,7 +322,7 @@ class WorkerBacklog:
         self._calls.popleft()
         # An older node cannot accept the counts, so they are dropped silently.
         if kind == ERROR and not isinstance(value, NodeTooOld):
-            _warnings.warning(f"the node has refused {outgoing.call.name}: {value}", kind="refused")
+            _warnings.warning(f"the node refused {outgoing.call.name}: {value}", kind="refused")
 
     def _queue_counts(self) -> None:
         while self._counts:

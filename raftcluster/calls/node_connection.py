@@ -159,7 +159,7 @@ class NodeConnection:
         call = pending.outgoing.call
         kind = Unavailable if call.is_read_only else OutcomeUnknown
         remedy = "a callback on the connection's thread must not block"
-        error = kind(f"{call.name}: no answer came in time", subject=self.path, remedy=remedy)
+        error = kind(f"{call.name}: timed out waiting for an answer", subject=self.path, remedy=remedy)
         return ERROR, pending.for_all_attempts(error)
 
     # ---- Non-blocking calls
@@ -196,7 +196,7 @@ class NodeConnection:
         """Raise `Unavailable` if `calls` more calls would exceed the limit on pending calls."""
         pending = len(self._shared.pending)
         if pending + calls > limits.WORKER_PENDING:
-            raise Unavailable(f"{pending} calls are pending", subject=self.path, remedy="wait for some")
+            raise Unavailable(f"{pending} calls are pending", subject=self.path, remedy="wait for some to finish")
 
     def notify(self, number: int, method: str, arguments: Value) -> None:
         """Send MORE or CANCEL for a stream."""

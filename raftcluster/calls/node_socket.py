@@ -210,6 +210,6 @@ def _connect_error(error: OSError, node: KnownNode) -> RaftclusterError:
         return node.not_running_error(is_silent=isinstance(error, BlockingIOError))  # Its listen backlog is full.
     text = f"cannot open {node.path}: {error.strerror or error}"
     if error.errno in (errno.EMFILE, errno.ENFILE):
-        return Unavailable(text, subject=node.path, remedy="raise this process's limit of open files")
+        return Unavailable(text, subject=node.path, remedy="raise this process's open file limit")
     remedy = "run it with sudo, or have the node serve this user's group"
     return MissingPrivilege(text, subject=node.path, remedy=remedy)

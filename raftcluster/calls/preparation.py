@@ -32,7 +32,7 @@ class Preparation:
         try:
             result = client.result(connection, method, *connection.wait(outgoing))
         except OutcomeUnknown as error:
-            raise Unavailable(error.message, subject=error.subject, remedy="ask again") from error
+            raise Unavailable(error.message, subject=error.subject, remedy="try again") from error
         finally:
             client.release(connection)
             if self.deadline is not None:

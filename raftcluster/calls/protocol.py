@@ -176,7 +176,7 @@ def packed_request(
         return _packed([number, method, wrapped, ident], frame_bytes)
     # Check this here, or the node would close the connection and fail the calls of all threads.
     if not is_plain and not codec.is_readable(codec.join([packed])):
-        raise FrameError(f"an argument of {method} is no plain value", subject="frame", remedy=codec.PLAIN)
+        raise FrameError(f"an argument of {method} is not a plain value", subject="frame", remedy=codec.PLAIN)
     return packed
 
 

@@ -145,7 +145,7 @@ class RemoteCursor:
                 return
         elif kind == VALUE:
             kind = ERROR
-            value = FrameError(f"{self._call.name} is no stream of this node", subject=connection.path)
+            value = FrameError(f"{self._call.name} is not a stream on this node", subject=connection.path)
         elif kind == ERROR:
             if isinstance(value, Disconnected) and connection.reconnects and not connection.closed:
                 value = self._resume(value)
@@ -158,7 +158,7 @@ class RemoteCursor:
     def _resume(self, lost: Disconnected) -> RaftclusterError | None:
         """Resume the stream on the worker's next connection. Return the error if that is impossible."""
         if self._has_begun and not self._call.resumption:
-            return Unavailable(lost.message, subject=lost.subject, remedy="ask again")
+            return Unavailable(lost.message, subject=lost.subject, remedy="try again")
         self._repeated = self._at_position
         try:
             self._request(math.inf if self._call.resumption else self._client.patience())

@@ -77,14 +77,14 @@ class SharedSocket:
         """Start the thread unless it is already running. Raises `Unavailable` if it cannot be started."""
         if sys.is_finalizing():
             raise Unavailable(
-                "Python is exiting, and runs no threads", subject="thread", remedy="use a call that waits"
+                "Python is exiting and cannot run threads", subject="thread", remedy="use a blocking call"
             )
         if not self.has_started:
             thread: threading.Thread = self._supervised.new_thread(lambda: self._run(thread))
             try:
                 thread.start()
             except RuntimeError as error:
-                raise Unavailable(str(error), subject="thread", remedy="use a call that waits") from error
+                raise Unavailable(str(error), subject="thread", remedy="use a blocking call") from error
             self._threads.append(thread)  # The thread may not have added itself yet, and `join` needs it.
             self.has_started = True
 

@@ -86,7 +86,7 @@ def arm(name: str | None, count: int = 1) -> None:
     """
     global _armed, _passes
     if name is not None and (name not in NAMES or count < 1):
-        raise ValueError(f"no failpoint {name!r}, or no count {count}")
+        raise ValueError(f"unknown failpoint {name!r}, or invalid count {count}")
     _armed = None  # Disarm first, since other threads may reach the previous failpoint in the meantime.
     if name is not None:
         _passes = iter(range(count - 1, -1, -1))

@@ -49,7 +49,7 @@ EXTENSION: Any = _module
 """The extension's module, or None if it is not in use."""
 EXTENSION_STATE: str = _state
 """The string "in use" if the C extension is in use, and otherwise the reason why it is not."""
-COST: Final = "checks take more processor time without it; install gcc and python3-dev, then raftcluster once more"
+COST: Final = "checks use more CPU time without it; install gcc and python3-dev, then reinstall raftcluster"
 
 
 PLAIN: Final[dict[str, Any]] = {}

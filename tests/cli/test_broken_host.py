@@ -237,7 +237,7 @@ def test_a_node_that_hangs_is_to_be_restarted(tmp_path: Path, monkeypatch: pytes
         assert (step["code"], step["command"]) == ("hangs", "systemctl restart raftcluster")
         assert first_commands(step)[0].endswith(f"kill -KILL {node.pid}")
         assert "the node of mx1 hangs" in run(node.directory, "health", "--timeout", "0.1").stdout
-        with pytest.raises(raftcluster.NotRunning, match=r"the node hangs.*restart"):
+        with pytest.raises(raftcluster.NotRunning, match=r"the node is hung.*restart"):
             raftcluster.Client(node.directory / "control.sock", timeout=0.1).members.list()
     finally:
         node.kill()

@@ -216,7 +216,7 @@ def test_a_host_that_has_missed_a_renewal_waits_for_the_one_that_is_away(hosts: 
         step = hosts.step_with(name, "mx3 runs, and waits for mx1")
         cause, condition, command, *_ = run(hosts.folder / name, "status").stdout.splitlines()
         assert cause.startswith("cause  mx1 ")
-        assert condition == "1.     if the node of mx1 is stopped:"
+        assert condition == "1.     if the node on mx1 is stopped:"
         assert command == "         on mx1: start the node"
     assert hosts.view("mx2").newest == generation
     hosts.take(step)

@@ -42,7 +42,7 @@ def test_a_process_ends_where_its_environment_says(setting: str | None, status: 
 
 def test_a_failpoint_that_does_not_exist_is_no_silence() -> None:
     assert run(PASSING, "log.cutt")[0] == 1
-    with pytest.raises(ValueError, match="no failpoint"):
+    with pytest.raises(ValueError, match="unknown failpoint"):
         failpoints.arm("log.cut", 0)
 
 

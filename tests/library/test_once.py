@@ -222,7 +222,7 @@ def test_a_text_is_the_id_that_its_hash_is(host: Host, name: str) -> None:
     for request in (f"<{name}@example.net>", hashlib.sha256(f"<{name}@example.net>".encode()).digest()[:16]):
         with once(request):
             assert Runs(host).add(1, name) == 1
-    with pytest.raises(Rejected, match="an empty text"), once(""):
+    with pytest.raises(Rejected, match="an empty string"), once(""):
         pass
 
 

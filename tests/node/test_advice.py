@@ -356,7 +356,7 @@ def test_every_alternative_that_gives_up_a_cluster_names_its_loss() -> None:
 def test_a_command_for_another_host_does_not_assume_the_usual_directory_if_this_host_has_another() -> None:
     launcher = Launcher("mx1", "/srv/node")
     assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
-    assert launcher.run("mx2", "verify").text == "name the data directory of mx2 with -C"
+    assert launcher.run("mx2", "verify").text == "specify the data directory of mx2 with -C"
 
 
 def test_the_screen_shows_the_step_of_a_node_of_release_0_4() -> None:

@@ -104,7 +104,7 @@ class Background(ABC):
                 self._supervised.note_working()
             except BaseException as error:  # noqa: BLE001 - A program's callback may even raise `SystemExit`.
                 if isinstance(error, RaftclusterError) and self._postpone_seconds is not None:
-                    log.debug("the thread %s has to wait: %s", self._supervised.name, error)
+                    log.debug("the thread %s will retry later: %s", self._supervised.name, error)
                     pause = self._postpone_seconds
                 else:
                     self._closed.wait(self._supervised.note_defect(error))

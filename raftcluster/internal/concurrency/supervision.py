@@ -132,14 +132,14 @@ class SupervisedPart:
     def note_defect(self, error: BaseException) -> float:
         """Report an unexpected exception, and return the seconds to pause before the next attempt."""
         self._pause = min(2 * self._pause, LONGEST_RETRY_SECONDS) if self.trouble else FIRST_RETRY_SECONDS
-        self._report(f"the thread {self.name} has failed with {type(error).__name__}, and tries again", error)
+        self._report(f"the thread {self.name} has failed with {type(error).__name__} and is retrying", error)
         return self._pause
 
     def note_working(self) -> None:
         """Report that the thread did its work successfully, or has no work left."""
         if self._alarm_clears_at == math.inf:
             self._alarm_clears_at = time.monotonic() + STEADY_SECONDS
-            log.info("the thread %s no longer fails", self.name)
+            log.info("the thread %s has recovered", self.name)
 
     def _report(self, problem: str, error: BaseException) -> None:
         """Raise the alarm and log the exception. The alarm omits the message, which may quote mail or a secret."""

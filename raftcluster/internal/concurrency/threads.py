@@ -50,7 +50,7 @@ def has_result(future: Future[Any]) -> bool:
 def log_error(future: Future[Any]) -> None:
     """Log the error of a finished call. Pass this to `add_done_callback` if no caller would raise the error."""
     if (error := future.exception()) is not None:
-        log.error("a call on another thread has ended with %s", type(error).__name__, exc_info=error)
+        log.error("a call on another thread failed with %s", type(error).__name__, exc_info=error)
 
 
 class ThreadPool(Executor):

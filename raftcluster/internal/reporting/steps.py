@@ -17,24 +17,26 @@ NAMES_SHOWN: Final = 5
 """Maximum number of hosts listed by name in a message."""
 
 _CONDITIONS: Final[dict[ConditionCode, str]] = {
-    "stopped": "the node of {host} is stopped",
-    "not-stopped": "the node of {host} runs, or does not start",
+    "stopped": "the node on {host} is stopped",
+    "not-stopped": "the node on {host} is running, or fails to start",
     "gone": "{host} or its data is lost for good",
-    "retired": "{host} is not to join again",
-    "complete": "raftcluster status on {host} misses no member",
-    "incomplete": "raftcluster status on {host} misses a member",
+    "retired": "{host} should not join again",
+    "complete": "raftcluster status on {host} shows all members up",
+    "incomplete": "raftcluster status on {host} shows a missing member",
     "unlisted": "raftcluster status on {host} does not list {asked}",
-    "points-back": "raftcluster status on {host} has a leader, misses no voter but {asked}, and only points back to it",
+    "points-back": (
+        "raftcluster status on {host} shows a leader and all voters up except {asked}, and only points back to it"
+    ),
     "keep": "you choose to keep the data of {host}",
     "later-host": "the cluster still has a host other than {members} (called MEMBER here)",
     "no-later-host": "the cluster has no host other than {members}",
     "no-member": "no member with the cluster's data is left",
-    "other-host": "a host that is no member any more still runs with the cluster's data",
-    "no-copy": "the cause names messages on no member, and every host that has them is lost for good",
+    "other-host": "a former member is still running with the cluster's data",
+    "no-copy": "the cause lists messages that no member has, and every host that has them is lost for good",
     "rosters-differ": "the hosts have different lists of peers or different secrets",
     "joined": "{host} has finished joining",
-    "repaired": "you have repaired that since",
-    "lasts": "this lasts",
+    "repaired": "you have since fixed the cause",
+    "lasts": "this persists",
 }
 
 
@@ -156,7 +158,7 @@ class Step:
         line = self._usual_line()
         # A program written for release 0.4 shows only the cause and the command, and must not hide the loss.
         if line and (loss := self.alternatives[0].loss):
-            cause += f", and going on loses {loss.text}"
+            cause += f", and proceeding loses {loss.text}"
         return NextStep(
             code=self.code,
             cause=cause,

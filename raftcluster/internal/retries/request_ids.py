@@ -111,7 +111,8 @@ def once(ident: str | bytes | UUID) -> Iterator[None]:
         Rejected: `ident` is empty, or is not a string, a UUID or 16 bytes.
     """
     if ident == "":
-        raise Rejected("an empty text names no piece of work", subject="request id", remedy="give each its own text")
+        remedy = "use a unique string for each piece of work"
+        raise Rejected("a request id must not be an empty string", subject="request id", remedy=remedy)
     if isinstance(ident, str):
         ident = sha256(ident.encode("utf-8", "surrogatepass")).digest()[:ID_BYTES]
     first = ident.bytes if isinstance(ident, UUID) else ident

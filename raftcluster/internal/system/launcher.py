@@ -70,7 +70,7 @@ class Launcher:
         if self.has_service or host != self.me:
             return self._control(host, "start")
         if self.own_start:
-            text = "with the options and variables that it has had before"
+            text = "with the same options and variables as before"
         else:
             text = "start the program that runs the node"
         return self._control(host, "start")._replace(text=text, line=self.own_start)
@@ -91,7 +91,7 @@ class Launcher:
             if host == self.me:
                 line = shlex.join(["raftcluster", "-C", self.directory, *arguments])
             else:  # Only this host's directory is known.
-                text = "; ".join(filter(None, [f"name the data directory of {host} with -C", text]))
+                text = "; ".join(filter(None, [f"specify the data directory of {host} with -C", text]))
         return HostCommand(host, action, text, line, usual)
 
     def run_offline(self, host: str, *arguments: str, action: StepAction = "run", text: str = "") -> HostCommand:

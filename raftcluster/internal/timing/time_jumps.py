@@ -50,10 +50,11 @@ def check_today(today: str, wall: float) -> None:
     try:
         noon = datetime.strptime(today, "%Y-%m-%d").replace(hour=12, tzinfo=UTC)
     except (TypeError, ValueError):
-        raise Rejected(f"{today!a:.40} is no date", subject="today", remedy="give today's date as YYYY-MM-DD") from None
+        remedy = "give today's date as YYYY-MM-DD"
+        raise Rejected(f"{today!a:.40} is not a valid date", subject="today", remedy=remedy) from None
     if abs(1000 * noon.timestamp() - wall) > (12 + 14) * 3_600_000:  # Time zones are up to 14 hours from UTC.
         shown = datetime.fromtimestamp(wall / 1000, UTC).date()
-        raise Rejected(f"the clock shows {shown}, not {today}", subject="today", remedy="set the clock right")
+        raise Rejected(f"the clock shows {shown}, not {today}", subject="today", remedy="correct the clock")
 
 
 class Perishable(ABC):

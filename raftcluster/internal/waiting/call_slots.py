@@ -63,7 +63,7 @@ class SlotQueue:
             if await turn and (left := seconds_left()) > 0:
                 return left
             raise copy.copy(self._last_error) or Unavailable(
-                "the calls before this one were not answered in time", subject="cluster", remedy="ask again"
+                "the calls before this one were not answered in time", subject="cluster", remedy="try again"
             )
         except BaseException:
             if turn.done() and not turn.cancelled() and turn.result():

@@ -72,7 +72,7 @@ async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[floa
     try:
         _hand_over(work)
     except RuntimeError as refusal:  # The process cannot start more threads.
-        finish(None, Unavailable(str(refusal), subject="thread", remedy="ask again"))
+        finish(None, Unavailable(str(refusal), subject="thread", remedy="try again"))
     value, error = await outcome
     if error is not None:
         raise error

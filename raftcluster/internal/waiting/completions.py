@@ -43,7 +43,7 @@ async def complete(
             loop.call_soon_threadsafe(resolve, value, error)
 
     submit(on_outcome)
-    overdue = OutcomeUnknown("the node did not answer in time", subject="node", remedy="ask again")
+    overdue = OutcomeUnknown("the node did not answer in time", subject="node", remedy="try again")
     timer = loop.call_later((limits.CALL_SECONDS if deadline is None else deadline) + 1.0, resolve, None, overdue)
     try:
         value, error = await asyncio.shield(outcome)

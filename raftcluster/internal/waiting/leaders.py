@@ -143,4 +143,4 @@ class LeaderCallback(Background, Closing):
                 with allowing_sigpipe():
                     self._callback(leader)
             except Exception:
-                log.exception("a function of on_leader failed")
+                log.exception("an on_leader callback failed")
