@@ -300,7 +300,7 @@ def test_greylist_lists_are_changed_shown_and_tested(run: Run) -> None:
     told = value(run("greylist", "lists", "test", *mail, "--json"))
     assert told["rule"] == "listed" and told["entries"][0]["decides"] is True and len(told["entries"]) == 27
     text = run("greylist", "lists", "test", *mail).stdout
-    assert "whatever else" in text and "goes before what allows" in text and "and 5 more" in text
+    assert "whatever else" in text and "takes precedence over allow entries" in text and "and 5 more" in text
     assert "more that do not match" not in run("greylist", "lists", "test", *mail, "--all").stdout
     assert run("greylist", "lists", "remove", "greylist", "sender-domain", "example.net").exit_code == 0
     assert "allowed" in run("greylist", "lists", "test", *mail).stdout

@@ -130,7 +130,7 @@ READERS = {
     "greylist lists import /dev/zero": "more than 33554432 bytes",
     "greylist lists import lines": "more than 1000000 lines",
     "greylist import /dev/zero": "longer than any record",
-    "greylist learn /dev/zero": "no line end within",
+    "greylist learn /dev/zero": "no newline within",
     "backup verify -": "does not begin as one",
     "backup verify block": "a block has more than",
 }

@@ -33,7 +33,7 @@ class BriefReads:
         After a read has raised `Unavailable`, further calls raise it immediately until the tick thread runs again.
         """
         if self._is_suspended:
-            raise Unavailable("the node does not answer", subject="node", remedy="ask again")
+            raise Unavailable("the node is not responding", subject="node", remedy="try again")
         try:
             with reading_own_state():  # A check must not wait for a node that has never caught up.
                 return read(BRIEF_READ_SECONDS)

@@ -89,7 +89,7 @@ class CheckProbe(Background):
             CheckIntake.of(self._greylist).probe()
             return self.has_room() and (not self._greylist.known_settings.replicate or self._is_committed())
         except Exception as error:  # noqa: BLE001 - The checks that have failed were logged.
-            log.debug("a probe has failed: %r", error)
+            log.debug("a probe failed: %r", error)
             return False
 
     def _is_committed(self) -> bool:

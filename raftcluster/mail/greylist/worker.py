@@ -229,7 +229,7 @@ class WorkerGreylist(RemoteGreylist):
         try:
             deadline = max(float(deadline), 0.001)  # The caller may have no time left.
         except (TypeError, ValueError):
-            raise invalid("deadline", deadline, "give seconds") from None
+            raise invalid("deadline", deadline, "give a number of seconds") from None
         fields.append(deadline)
         if not is_check(fields):
             check_deadline(deadline)
@@ -280,7 +280,7 @@ class WorkerGreylist(RemoteGreylist):
         about = connection.last_facts
         if "without" in about:
             action, delay, text = about["without"]
-            cause = "the node has not decided"
+            cause = "the node did not decide"
             kind = type(error).__name__
         else:
             action = self._on_unavailable

@@ -144,7 +144,7 @@ def test_explain_shows_an_allowed_client(host: LocalHost, greylist: Greylist) ->
     greylist.check(**mail(100))
     told = greylist.explain(**mail(101))
     assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", "client", 0)
-    assert told["text"] == "no wait: 5 triplets of this client have passed after one, 5 are enough"
+    assert told["text"] == "no wait: 5 triplets of this client have passed after waiting, and 5 are enough"
     expires = host.now + LIFE
     assert told["client"] == {"allowed": True, "passes": 5, "needed": 5, "served": 1, "expires_ms": expires}
     assert greylist.check(**mail(101)).reason == "client"
@@ -166,7 +166,7 @@ def test_explain_in_training(greylist: Greylist) -> None:
     greylist.configure({"training": True})
     told = greylist.explain(**mail(1))
     assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", "new", 180)
-    assert told["text"].endswith("in training it passes all the same")
+    assert told["text"].endswith("in training it passes anyway")
 
 
 def test_clients_are_allowed_under_privacy_without_a_stored_network(host: LocalHost, greylist: Greylist) -> None:

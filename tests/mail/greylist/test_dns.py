@@ -883,7 +883,7 @@ def test_a_change_of_resolv_conf_is_followed(server: NameServer, host: LocalHost
     server.spf("two.shop.com", "-all")
     with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         assert greylist.explain("1.2.3.4", "a@one.shop.com", "b@example.org")["spf"] == "temperror"
-        assert "names no name server" in eventually(lambda: greylist.troubles().get("dns"))
+        assert "lists no name server" in eventually(lambda: greylist.troubles().get("dns"))
         resolv_conf.write_text(text)
         eventually(lambda: not greylist.troubles())
         assert greylist.explain("1.2.3.4", "a@two.shop.com", "b@example.org")["spf"] == "fail"

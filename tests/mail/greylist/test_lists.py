@@ -288,7 +288,7 @@ def test_an_entry_ends_when_its_time_is_over(
 
 @pytest.mark.parametrize("lifetime", [0, -1, "x", True, float("nan"), 1e12])
 def test_a_lifetime_is_a_number_of_seconds(greylist: Greylist, lifetime: Any) -> None:
-    with pytest.raises(Rejected, match="lives above 0"):
+    with pytest.raises(Rejected, match="must be greater than 0"):
         greylist.lists.add("allow", "client", "192.0.2.7", lifetime=lifetime)
 
 
@@ -408,8 +408,8 @@ def test_test_returns_the_deciding_entry_and_reasons_for_the_others(greylist: Gr
     why = {(each["kind"], each["pattern"]): (each["matches"], each["why"]) for each in told["entries"]}
     assert why == {
         ("sender-domain", "example.net"): (True, "it decides"),
-        ("client", "192.0.2.0/24"): (True, "greylist sender-domain example.net goes before what allows"),
-        ("client", "192.0.2.7/32"): (True, "greylist sender-domain example.net goes before what allows"),
+        ("client", "192.0.2.0/24"): (True, "greylist sender-domain example.net takes precedence over allow entries"),
+        ("client", "192.0.2.7/32"): (True, "greylist sender-domain example.net takes precedence over allow entries"),
         ("sender", "c@mail.example.net"): (False, "the sender is a@mail.example.net"),
         ("client-name", "example.net"): (False, "the client has no verified name"),
         ("recipient-domain", "a.example.org"): (False, "example.org is above a.example.org, not below it"),

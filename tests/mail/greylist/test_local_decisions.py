@@ -257,7 +257,7 @@ def test_a_full_disk_defers(node: Node, monkeypatch: pytest.MonkeyPatch, caplog:
         node.host.failure = CUT
         for _ in range(3):
             assert told(node.check()) == ("defer", "unavailable", True)
-    assert caplog.text.count("cannot decide alone") == 1
+    assert caplog.text.count("cannot decide locally") == 1
     assert told(node.check()) == ("pass", "waited", True)
 
 
@@ -344,7 +344,7 @@ def test_only_the_damaged_local_row_is_dropped(node: Node, caplog: pytest.LogCap
     node.rows.rows[odd] = node.rows.rows[odd][:-3] + b"xxx"
     node.greylist = Greylist(node.host, node.rows)
     node.healed()
-    assert caplog.text.count("is damaged, and dropped") == 2
+    assert caplog.text.count("is damaged; dropping it") == 2
     records = node.host.tables["greylist"].scan("records")
     assert [key for key, _ in records] == [keys[2].removeprefix(b"greylist/")], "the others are merged"
 

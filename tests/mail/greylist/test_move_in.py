@@ -290,7 +290,7 @@ def test_a_wrong_source_is_named_and_changes_nothing(site: Successor, predecesso
 def test_a_cut_or_damaged_database_gives_what_is_whole(site: Successor, name: str) -> None:
     whole = (RECORDED / name).read_bytes()
     found = site.move(name, source=site.file("cut", whole[: max(whole.rfind(b"brien"), whole.rfind(b"rgm"))]))
-    assert found["passed"] + found["inherited"] > 0 and "cut" in found["skipped"][-1]["why"]
+    assert found["passed"] + found["inherited"] > 0 and "truncated" in found["skipped"][-1]["why"]
 
     @settings(max_examples=30)
     @given(st.integers(0, len(whole)), st.binary(max_size=4))

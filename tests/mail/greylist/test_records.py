@@ -209,7 +209,7 @@ def test_a_sweep_continues_after_the_deadline(
         greylist.check(**mail(number))
     host.now += 1
     monkeypatch.setattr(tombstones, "SWEEP_ROWS", 10)
-    with pytest.raises(Unavailable, match="goes on by itself"):
+    with pytest.raises(Unavailable, match="is forgotten automatically"):
         greylist.records.forget(sender_domain="example.net", deadline=1e-9)
     for _ in range(9):
         host.now += pace.SHORTEST_STEP_MS
@@ -372,19 +372,19 @@ def first_line(fields: dict[str, Any]) -> str:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("", "line 1: the last line is missing: the file is cut"),
-        ("\0\0\n", "line 1: is not the beginning of greylist records"),
+        ("", "line 1: the last line is missing: the file is truncated"),
+        ("\0\0\n", "line 1: is not the header of a greylist export"),
         ("[" * 100_000 + "\n", "line 1: is cut, or longer than any record"),
-        ("{" + "[" * 50_000 + "\n", "line 1: is not the beginning"),
+        ("{" + "[" * 50_000 + "\n", "line 1: is not the header"),
         (
             '{"raftcluster-greylist": 2, "node": "", "time_ms": 0, "network4": 24, "network6": 64}\n',
             "is of version 2",
         ),
         ('{"raftcluster-greylist": 1, "node": "", "time_ms": 0, "network4": 24, "network6": 64}\nx\n', "line 2"),
-        ("raftcluster-greylist,1,c,0,24,64\nkey\n", "line 2: the columns are others"),
-        (first_line({"network": 5}), "line 2: has an address or a node that is no text"),
-        (first_line({"counters": [[5, 1, 1]]}), "line 2: has an address or a node that is no text"),
-        (first_line({"counters": 5}), "line 2: is no record"),
+        ("raftcluster-greylist,1,c,0,24,64\nkey\n", "line 2: the columns differ"),
+        (first_line({"network": 5}), "line 2: has an address or a node that is not a string"),
+        (first_line({"counters": [[5, 1, 1]]}), "line 2: has an address or a node that is not a string"),
+        (first_line({"counters": 5}), "line 2: is not a record"),
     ],
 )
 def test_other_files_are_rejected(greylist: Greylist, tmp_path: Path, text: str, problem: str) -> None:
@@ -406,7 +406,7 @@ def test_records_with_other_prefix_lengths_are_rejected(host: LocalHost, greylis
     path = written(tmp_path, greylist, "jsonl")
     greylist.configure({"network4": 32})
     before = image(host)
-    with pytest.raises(Rejected, match="networks of /24, here they are of /32"):
+    with pytest.raises(Rejected, match="use /24 networks, but this cluster uses /32"):
         greylist.records.load(path)
     assert image(host) == before
 

@@ -381,7 +381,7 @@ def test_only_the_damaged_client_row_is_dropped(
     eventually(lambda: told, what="it is decided")
     assert told[0] is not None and told[0].reason == "new", "what it had earned is lost"
     eventually(lambda: name not in pair.stores[0].rows, what="it is removed")
-    assert caplog.text.count("is damaged, and dropped") == 1
+    assert caplog.text.count("is damaged; dropping it") == 1
     if shared:
         eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"))
         assert clients(pair)["clients"] == 1, "the other one is brought"

@@ -107,4 +107,4 @@ def _address(text: str, subject: str) -> Server:
             return str(ip_address(host)), port
     if with_brackets(text) != text:
         raise invalid(subject, text, f"write {spell_address(text)}")
-    raise invalid(subject, text, "give IP addresses, as in 127.0.0.1 or [::1]:5353, or one of system and none")
+    raise invalid(subject, text, "give IP addresses, as in 127.0.0.1 or [::1]:5353, or `system` or `none`")

@@ -27,7 +27,7 @@ DNS_PROBE_SECONDS: Final = 5.0
 
 log = logging.getLogger("raftcluster.greylist")
 
-_REFUSED: Final = "refuses this node's questions with {} (ask through a resolver of your own, within the list's quota)"
+_REFUSED: Final = "refuses this node's queries with {} (use your own resolver, and stay within the list's quota)"
 
 
 class Probes:
@@ -47,8 +47,8 @@ class Probes:
     def troubles(self, zones: Sequence[str]) -> dict[str, str]:
         """Return the messages of the active DNS alarms, by alarm code."""
         if self.silence:
-            remedy = "repair this host's resolver, or name a working one with serve --nameserver"
-            return {"dns": f"this node greylists without SPF and block lists: {self.silence} ({remedy})"}
+            remedy = "repair this host's resolver, or specify a working one with serve --nameserver"
+            return {"dns": f"this node is greylisting without SPF and block lists: {self.silence} ({remedy})"}
         problems = [f"{blocklists.without_keys(zone)} {problem}" for zone in zones if (problem := self._problem(zone))]
         return {"dnsbl": "; ".join(f"the block list {each}" for each in problems)} if problems else {}
 
@@ -69,11 +69,11 @@ class Probes:
             works = await asyncio.gather(*map(_is_responsive, servers))
             failing = [server for server, is_working in zip(servers, works, strict=True) if not is_working]
             names = ", ".join(f"{host} port {port}" for host, port in failing)
-            problem = f"these name servers do not answer, or too late: {names}"
+            problem = f"these name servers do not answer, or answer too late: {names}"
             if failing and failing != self.resolver.failing:
                 log.warning("%s", problem)
             self.resolver.failing = failing
-            self.silence = "" if any(works) else problem if servers else f"{RESOLV_CONF} names no name server"
+            self.silence = "" if any(works) else problem if servers else f"{RESOLV_CONF} lists no name server"
             await asyncio.sleep(DNS_PROBE_SECONDS)
 
     def _is_first_failing(self) -> bool:
@@ -99,11 +99,11 @@ class Probes:
             return _REFUSED.format(code)
         if not blocklists.is_listing(listed):
             return (
-                "lacks the test entry 127.0.0.2: it is misspelt, closed, or filtered by the resolver "
+                "lacks the test entry 127.0.0.2: it is misspelled, shut down, or filtered by the resolver "
                 "(check the setting dnsbl)"
             )
         if blocklists.is_listing(await self._addresses(f"{blocklists.NEVER_LISTED}.{zone}") or ()):
-            return "lists every address, even 127.0.0.1 (take it out of the setting dnsbl)"
+            return "lists every address, even 127.0.0.1 (remove it from the setting dnsbl)"
         return ""
 
     async def _addresses(self, name: str) -> list[str] | None:

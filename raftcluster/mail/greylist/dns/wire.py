@@ -63,7 +63,7 @@ def to_question(id: bytes, name: str, kind: str) -> bytes:
     """
     labels = name.encode("ascii").split(b".")
     if len(name) > core_limits.NAME_BYTES or not all(0 < len(each) < 64 for each in labels):
-        raise ValueError("no domain name")
+        raise ValueError("not a valid domain name")
     packed = b"".join([len(each).to_bytes() + each for each in labels])
     return _HEAD.pack(id, _RECURSE, 1, 0, 0, 1) + packed + struct.pack(">xHH", KINDS[kind], _INTERNET) + _EDNS
 

@@ -20,13 +20,13 @@ UNSUSPICIOUS: Final = "unsuspicious"
 
 EXPLANATIONS: Final = {
     ROLE: "the recipient is a role address (setting exempt_roles)",
-    PROVIDER: "the client's verified name is a large provider's (setting exempt_providers)",
+    PROVIDER: "the client's verified name belongs to a large provider (setting exempt_providers)",
     MEMBER: "the client is another member of the cluster",
-    SPF: "the SPF record of the sender's domain names the client (setting skip_spf)",
+    SPF: "the SPF record of the sender's domain lists the client (setting skip_spf)",
     UNSUSPICIOUS: "only suspicious clients are greylisted (setting clients)",
 }
 NO_NAME: Final = "the client has no verified name"
-GENERIC_NAME: Final = "the client has a generic name, as of an access line or a rented host"
+GENERIC_NAME: Final = "the client has a generic name, like that of an access line or a rented host"
 
 TEXT: Final = files("raftcluster.mail.greylist.exempt").joinpath("exemptions.toml").read_text("utf-8")
 _FILE: Final = tomllib.loads(TEXT)

@@ -60,7 +60,7 @@ class DryRun:
             try:
                 step = get_within(self._steps, 2 * limits.CALL_SECONDS)
             except Empty:
-                raise Unavailable("the node's look-ups do not answer", subject="dns", remedy="ask again") from None
+                raise Unavailable("the node's lookups timed out", subject="dns", remedy="try again") from None
             step()
         [answer] = final
         if isinstance(answer, RaftclusterError):
@@ -77,7 +77,7 @@ class DryRun:
         self._steps.put(partial(self._decide, batch, on_decided))
 
     def overdue(self, mail: Mail) -> Verdict:
-        raise Unavailable("the node is indexing its lists", subject="greylist lists", remedy="ask again")
+        raise Unavailable("the node is indexing its lists", subject="greylist lists", remedy="try again")
 
     def _decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         explanation = self._read(self._packer.request_at(batch, 0))

@@ -73,7 +73,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
         )
     if kind == SENDER:
         rule = "sender"
-        text = "no wait: mail of this sender and client has passed for the recipient's domain"
+        text = "no wait: mail from this sender and client has passed for the recipient's domain"
     elif kind == CORRESPONDENT:
         rule = "correspondent"
         text = "no wait: the recipient has written to the sender"
@@ -105,11 +105,12 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
         left = 0
         rule = "client"
         text = (
-            f"no wait: {known.passes} triplets of this client have passed after one, {settings.auto_allow} are enough"
+            f"no wait: {known.passes} triplets of this client have passed after waiting, "
+            f"and {settings.auto_allow} are enough"
         )
     if settings.training and action == DEFER:
         action = PASS
-        text = f"{text}; in training it passes all the same"
+        text = f"{text}; in training it passes anyway"
     counters = record.counters if record else ()
     return {
         "action": action,

@@ -67,7 +67,7 @@ def to_dump(files: list[Path]) -> Iterator[str]:
             identity = {"user": owner.st_uid, "group": owner.st_gid, "extra_groups": []}
             for file in (*Path(copy).iterdir(), Path(copy)):
                 os.chown(file, owner.st_uid, owner.st_gid)
-        remedy = "this needs libberkeleydb-perl; or name the output of `db_dump`, with -r for a damaged database"
+        remedy = "this needs libberkeleydb-perl; or specify the output of `db_dump`, with -r for a damaged database"
         command = ["perl", "-e", _DUMP, "--", *(file.name for file in files)]
         with output_of(command, str(files[0]), remedy, cwd=copy, **identity) as dump:
             yield from text_lines(dump, files[0])
@@ -95,7 +95,7 @@ def from_dump(lines: Iterable[str], skip: Callable[[str, str], None]) -> Iterato
                 skip(f"line {number - 1}", "the record is not hexadecimal")
             key = None
     if is_data:
-        skip("the end of the dump", "DATA=END is missing: the file is cut")
+        skip("the end of the dump", "DATA=END is missing: the file is truncated")
 
 
 def _from_printable(line: str) -> bytes:

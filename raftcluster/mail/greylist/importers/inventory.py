@@ -97,7 +97,7 @@ def to_time(text: str) -> float:
     with suppress(ValueError):
         if (seconds := datetime.fromisoformat(text).timestamp()) >= _EARLIEST:
             return seconds
-    raise ValueError(f"{text!r:.40} is no time like 2026-11-24 18:30 or 1795545000")
+    raise ValueError(f"{text!r:.40} is not a time like 2026-11-24 18:30 or 1795545000")
 
 
 def to_client(text: str) -> str:

@@ -94,7 +94,7 @@ def move_in(
     lists = move.take_lists()
     entries = move.take_entries()
     if found.unnamed:
-        found.notes.append(f"{found.unnamed} more rows were not taken than are named.")
+        found.notes.append(f"{found.unnamed} more rows were skipped, but are not listed.")
     lines: list[str] = []
     if restriction:
         lines, notes = move_lines(predecessor, found.port, restriction)
@@ -133,12 +133,14 @@ def _longer_waits(settings: Settings) -> list[str]:
 def _read(predecessor: str, sources: list[str], config: Path | None) -> Inventory:
     if predecessor not in _READERS:
         raise Rejected(
-            f"no predecessor {predecessor!r:.40}", subject="predecessor", remedy=f"there are {', '.join(_READERS)}"
+            f"unknown predecessor {predecessor!r:.40}",
+            subject="predecessor",
+            remedy=f"choose one of {', '.join(_READERS)}",
         )
     with _file_errors():
         found = _READERS[predecessor](sources, config)
     if not (found.triplets or found.inherited or found.clients):
-        found.notes.insert(0, "No record was found: is this the database that is in use?")
+        found.notes.insert(0, "No records were found: is this the database that is in use?")
     return found
 
 
@@ -148,12 +150,12 @@ def _file_errors() -> Iterator[None]:
         yield
     except OSError as error:
         place = str(error.filename)
-        remedy = "name a file that can be read"
+        remedy = "specify a readable file"
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
             place = gettempdir()
-            remedy = "name a folder with more space in TMPDIR"
+            remedy = "set TMPDIR to a directory with more space"
         elif isinstance(error, PermissionError):
-            remedy = "run this as root, or name a copy"
+            remedy = "run this as root, or specify a copy"
         raise Refusal(f"{place}: {error.strerror or error}", subject=place, remedy=remedy) from error
 
 
@@ -207,7 +209,7 @@ class _Move:
         try:
             self._configure({"inherited": to_setting(schemes)})
         except Rejected as error:
-            self._found.skip("records that are no exact triplets", error)
+            self._found.skip("records that are not exact triplets", error)
             rows.drop_inherited()
 
     def take_records(self, rows: InventoryRows, description: str) -> int:
@@ -241,7 +243,7 @@ class _Move:
             self._found.notes.append(
                 "A move copies the whitelists into the cluster, and merges those of all hosts. "
                 "After adding lines to one, run `raftcluster greylist lists import FILE`. "
-                "To take an entry out, delete its line and use `raftcluster greylist lists remove`."
+                "To remove an entry, delete its line and use `raftcluster greylist lists remove`."
             )
         return taken
 

@@ -48,7 +48,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     if found.inherited:
         found.scheme = KeyScheme("postgrey-privacy", *widths)
         found.notes.append(
-            "postgrey --privacy has only hashes: their mail is recognised, but they cannot be listed. "
+            "postgrey --privacy stores only hashes: matching mail is recognized, but the records cannot be listed. "
             "Clients that were not exempt yet count their passes from zero."
         )
     elif any(sender.startswith((b"#@", b"srs0", b"srs1")) for _, sender, _, _ in found.triplets):
@@ -71,8 +71,8 @@ def _dump(path: Path, found: Inventory) -> Iterator[str]:
         return
     with opened(path) as file:
         if not any("HEADER=END" in block for block in text_blocks(file, path)):
-            remedy = "name its --dbdir, or a file with the output of db_dump"
-            raise Rejected(f"{path} is no database of postgrey", subject=str(path), remedy=remedy)
+            remedy = "specify its --dbdir, or a file with the output of db_dump"
+            raise Rejected(f"{path} is not a postgrey database", subject=str(path), remedy=remedy)
         found.sources.append(str(path))
         yield from text_lines(file, path)
 

@@ -45,7 +45,9 @@ def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
         usual = (ETC / folder / "postgrey" for folder in ("default", "sysconfig", "conf.d"))
         config = next(filter(exists, usual), None)
     if config is None:
-        found.notes.append("postgrey's options were not found, so its defaults are assumed; --config names their file.")
+        found.notes.append(
+            "postgrey's options were not found, so its defaults are assumed; specify their file with --config."
+        )
         return {}
     found.sources.append(str(config))
     return _from_file(config)
@@ -82,7 +84,7 @@ def _from_file(path: Path) -> Options:
     try:
         words = shlex.split(read_options(path).replace("\\\n", " "), comments=True)
     except ValueError as error:
-        raise Rejected(f"{path}: {error}", subject=str(path), remedy="correct its quotes") from error
+        raise Rejected(f"{path}: {error}", subject=str(path), remedy="fix its quoting") from error
     variables: dict[str, str] = {}
     name = ""
     for word in words:

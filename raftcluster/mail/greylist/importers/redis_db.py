@@ -67,7 +67,7 @@ def from_file(content: IO[bytes]) -> Iterator[Item]:
         elif kind in _SKIPPED:
             file.skip(_SKIPPED[kind])
         else:
-            raise ValueError(f"it has a value of the unknown type {kind}")
+            raise ValueError(f"it has a value of unknown type {kind}")
         if kind < 0xF0:
             expires = None
 
@@ -81,11 +81,11 @@ def from_server(address: str, pattern: str) -> Iterator[Item]:
         raise Rejected(
             "other users can see a password in a command line",
             subject="source",
-            remedy="put it into the variable REDISCLI_AUTH",
+            remedy="put it in the environment variable REDISCLI_AUTH",
         )
     tool = "valkey-cli" if not shutil.which("redis-cli") and shutil.which("valkey-cli") else "redis-cli"
     command = [tool, "-u" if "://" in address else "-s", address]
-    remedy = "this needs redis-cli, and any password in the variable REDISCLI_AUTH; or name the file dump.rdb"
+    remedy = "this needs redis-cli, and any password in the variable REDISCLI_AUTH; or specify the file dump.rdb"
     with output_of([*command, "--scan", "--pattern", pattern], address, remedy) as scanned:
         plain = (line.rstrip() for line in scanned if re.fullmatch(rb"[\w:.{}-]+\n?", line))
         while keys := sorted(set(islice(plain, _SERVER_KEYS))):
@@ -118,7 +118,7 @@ class _Reader:
         taken = b""
         for left in range(count, 0, -BLOCK_BYTES):
             if len(taken := self._content.read(min(left, BLOCK_BYTES))) < min(left, BLOCK_BYTES):
-                raise ValueError("it is cut")
+                raise ValueError("it is truncated")
         return taken if count <= BLOCK_BYTES else b""
 
     def number(self) -> int:
@@ -157,7 +157,7 @@ class _Reader:
             elif sign == "m":
                 while kind := self.number():
                     if kind not in _MODULE_FIELDS:
-                        raise ValueError(f"it has a module's field of the unknown type {kind}")
+                        raise ValueError(f"it has a module field of unknown type {kind}")
                     self.skip(_MODULE_FIELDS[kind])
             elif sign == "n":
                 self.number()

@@ -144,7 +144,7 @@ class InventoryRows:
         is_ipv6 = ":" in address
         address_bits = 128 if is_ipv6 else 32
         if not length_text.isdecimal() or not 0 < int(length_text) <= address_bits:
-            raise ValueError(f"/{length_text} is no prefix length")
+            raise ValueError(f"/{length_text} is not a valid prefix length")
         if is_ipv6:
             prefix6 = min(prefix6, int(length_text))
         else:

@@ -39,7 +39,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
             if not (hashed := envelope.fullmatch(key)):
                 continue
             if not re.fullmatch(rb"\d{1,11}", value):
-                found.skip_row(key, "its value is no time")
+                found.skip_row(key, "its value is not a time")
                 continue
             first = int(value)
             last = first if expires is None else max(first, expires - expire)
@@ -48,8 +48,8 @@ def read(sources: list[str], config: Path | None) -> Inventory:
         found.scheme = KeyScheme("rspamd", _number(options, "ipv4_mask", 19), _number(options, "ipv6_mask", 64))
     found.notes += [
         (
-            "rspamd has only hashes, which cannot be listed. "
-            "A mail is recognised if it had one recipient and its addresses are spelled the same. "
+            "rspamd stores only hashes, which cannot be listed. "
+            "A mail is recognized if it had one recipient and its addresses are spelled the same. "
             "Hashes of several recipients or of a body are of no use at RCPT: that mail waits once."
         ),
         (
@@ -84,7 +84,7 @@ def _configure(config: Path | None, found: Inventory) -> dict[str, str]:
             if place.startswith("/"):
                 files.append(Path(place))
             elif "://" in place:
-                found.skip(place, "it is no file: download it for `greylist lists import`")
+                found.skip(place, "it is not a local file: download it for `greylist lists import`")
             else:
                 found.entries.append({"effect": "allow", "kind": kind, "pattern": item, "comment": "from rspamd"})
     found.lists = [(path, "client") for path in dict.fromkeys(files)]
@@ -109,8 +109,8 @@ def _items(source: str, prefix: str, found: Inventory) -> Iterator[redis_db.Item
         return
     with opened(Path(source)) as file:
         if not head_of(file).startswith((b"REDIS", b"VALKEY")):
-            remedy = "name dump.rdb, or redis://HOST:PORT/DB"
-            raise Rejected(f"{source} is no file of Redis", subject=source, remedy=remedy)
+            remedy = "specify dump.rdb, or redis://HOST:PORT/DB"
+            raise Rejected(f"{source} is not a Redis dump", subject=source, remedy=remedy)
         try:
             yield from redis_db.from_file(file)
         except ValueError as error:

@@ -52,7 +52,7 @@ def opened(path: Path, limit_bytes: int | None = None) -> Iterator[IO[bytes]]:
     The size is checked first, so that an oversized source is rejected in seconds rather than after minutes of parsing.
     """
     if path.is_char_device() or path.is_block_device():
-        raise Rejected(f"{path} is a device", subject=str(path), remedy="name a file")
+        raise Rejected(f"{path} is a device", subject=str(path), remedy="specify a file")
     measured = partial(_blocks_within_limits, path, limit_bytes or MOVE_IN_BYTES)
     with ExitStack() as stack:
         file: IO[bytes] = stack.enter_context(path.open("rb"))

@@ -87,7 +87,7 @@ def rows(blocks: Iterable[str], skip: Callable[[str, str], None]) -> Iterator[tu
             for values in rows:
                 yield table, dict(zip(names or map(str, range(len(values))), values, strict=False))
         except ValueError:
-            skip(f"the rest of {verb} {table} at character {start}", "the statement is cut or malformed")
+            skip(f"the rest of {verb} {table} at character {start}", "the statement is truncated or malformed")
 
 
 def _copied(cursor: _Cursor) -> Iterator[list[str]]:

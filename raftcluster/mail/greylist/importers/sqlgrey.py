@@ -32,7 +32,7 @@ from raftcluster.mail.greylist.machine.settings import DAY, HOUR, MINUTE
 CONFIG: Final = Path("/etc/sqlgrey/sqlgrey.conf")
 _HOME: Final = Path("/var/lib/sqlgrey")
 _REMEDY: Final = (
-    "name its SQLite file, or a file with the output of `mysqldump sqlgrey` or `pg_dump --format=plain sqlgrey`"
+    "specify its SQLite file, or a file with the output of `mysqldump sqlgrey` or `pg_dump --format=plain sqlgrey`"
 )
 _OWN_TABLE: Final = re.compile(r"(?:TABLE|EXISTS|INTO|COPY) \S*(?:_awl|connect)\b", re.IGNORECASE)
 _ZONE: Final = re.compile(r"SET TIME_ZONE='([-+][\d:]+)'")
@@ -54,7 +54,7 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     options = _configure(config or CONFIG, found) if config or exists(CONFIG) else {}
     found.port = re.split("[:/]", options.get("unix") or options.get("inet", "2501"))[-1]
     if not sources and options.get("db_type") != "SQLite":
-        raise Rejected("sqlgrey's database was not named", subject="source", remedy=_REMEDY)
+        raise Rejected("sqlgrey's database was not specified", subject="source", remedy=_REMEDY)
     for source in sources or [str(_HOME / options.get("db_name", "sqlgrey"))]:
         found.sources.append(source)
         for table, row in _rows(Path(source), found):
@@ -68,8 +68,8 @@ def read(sources: list[str], config: Path | None) -> Inventory:
     if found.inherited:
         found.scheme = KeyScheme("sqlgrey", found.setting("network4"), found.setting("network6"))
         found.notes.append(
-            "sqlgrey has no recipients of mail that has passed: "
-            "its senders and domains pass for all, and are listed from their next mail on."
+            "sqlgrey does not store the recipients of mail that has passed: "
+            "its senders and domains pass for all recipients, and are listed after their next mail."
         )
     return found
 
@@ -92,7 +92,7 @@ def _configure(config: Path, found: Inventory) -> dict[str, str]:
             case "prepend", "0":
                 found.settings["header"] = ""
             case _ if name in _TIMES:
-                found.skip(f"{name} = {value}", "it is no whole number")
+                found.skip(f"{name} = {value}", "it is not an integer")
             case ("discrimination" | "connect_src_throttle" | "group_domain_level" | "reject_code", _) if value not in (
                 "0",
                 "off",
@@ -113,7 +113,7 @@ def _rows(path: Path, found: Inventory) -> Iterator[tuple[str, dict[str, str]]]:
             yield from _sqlite_rows(path)
             return
         if head.startswith(b"PGDMP") or not any(map(_OWN_TABLE.search, text_blocks(file, path))):
-            raise Rejected(f"{path} has no tables of sqlgrey in SQL", subject=str(path), remedy=_REMEDY)
+            raise Rejected(f"{path} contains no sqlgrey tables in SQL format", subject=str(path), remedy=_REMEDY)
         zone = next((each[1] for each in map(_ZONE.search, text_blocks(file, path)) if each), "")
         for table, values in sql_dump.rows(text_blocks(file, path), found.skip_row):
             if table in _TABLES:
@@ -151,7 +151,7 @@ def _add_row(table: str, row: dict[str, str], found: Inventory) -> None:
 def _add_opt_entry(table: str, row: dict[str, str], method: str, found: Inventory) -> None:
     choice, _, column = table.partition("_")
     if method not in ("optin", "optout") or (column == "domain" and choice != method):
-        raise ValueError(f"sqlgrey ignores it with optmethod = {method}; --config names its configuration")
+        raise ValueError(f"sqlgrey ignores it with optmethod = {method}; specify its configuration with --config")
     kind = "recipient" if column == "email" else "recipient-domain"
     found.entries.append(
         {"effect": choice.replace("opt", "opt-"), "kind": kind, "pattern": row[column], "comment": "from sqlgrey"}

@@ -39,7 +39,7 @@ _PASSED: Final = {
     **dict.fromkeys(["", *"yes y true t passed pass white whitelisted allowed known verified".split()], True),
     **dict.fromkeys("no n false f grey gray greylisted graylisted waiting pending deferred new".split(), False),
 }
-_REMEDY: Final = "name a file with the columns client, sender, recipient, and optionally first, last, passed"
+_REMEDY: Final = "specify a file with the columns client, sender, recipient, and optionally first, last, passed"
 
 
 def read(sources: list[str], config: Path | None) -> Inventory:
@@ -66,8 +66,8 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
             continue
         if not columns:
             if MAGIC in line:
-                remedy = "`greylist import` reads it"
-                raise Rejected(f"{source} is an export of raftcluster", subject=source, remedy=remedy)
+                remedy = "use `greylist import` to read it"
+                raise Rejected(f"{source} is a raftcluster export", subject=source, remedy=remedy)
             delimiter = max((sign for sign in ",;\t|" if sign in line), key=line.count, default=" ")
         try:
             cells = [cell.strip() for cell in next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))]
@@ -87,7 +87,7 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
                 return
     if has_more:
         found.notes.append(
-            f"{source}: cells behind column {len(columns)} were ignored; a header line names the columns."
+            f"{source}: cells after column {len(columns)} were ignored; a header line names the columns."
         )
 
 

@@ -46,22 +46,22 @@ def _precedence(entry: ListEntry, ruling: Ruling) -> str:
     """Return the reason why a matching entry does not decide."""
     first = ruling.entry
     if ruling.rule == NOT_OPTED_IN:
-        return "the recipient has not opted in, which goes first"
+        return "the recipient has not opted in, which takes precedence"
     if first is None or first.list != entry.list:
         if entry.effect == rules.OPT_IN:
             return "it lets the other rules decide"
         if first is None or entry.list == "opt":
             return "a more specific entry lets the other rules decide"
-        return f"{_named(first)} goes before allow and greylist"
+        return f"{_named(first)} takes precedence over allow and greylist"
     if (first.kind, to_ascii(first.pattern)) == (entry.kind, to_ascii(entry.pattern)):
-        return f"{_named(first)} {f'of {first.file}' if first.file else 'was added by itself, and'} takes its place"
+        return f"{_named(first)} {f'of {first.file}' if first.file else 'was added individually, and'} takes its place"
     if _part(first) == _part(entry) and not (rules.is_expression(first.pattern) and rules.is_expression(entry.pattern)):
         return f"{_named(first)} is more specific"
     if first.effect == rules.GREYLIST and entry.effect != rules.GREYLIST:
-        return f"{_named(first)} goes before what allows"
+        return f"{_named(first)} takes precedence over allow entries"
     if first.effect == entry.effect:
-        return f"{_named(first)} says the same and is looked at first"
-    return f"a more specific entry about the same {_part(entry)} goes before it"
+        return f"{_named(first)} has the same effect and is checked first"
+    return f"a more specific entry for the same {_part(entry)} takes precedence"
 
 
 def _part(entry: ListEntry) -> str:

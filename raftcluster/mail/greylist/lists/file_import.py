@@ -89,7 +89,7 @@ def load(
     warnings: list[SkippedLine] = []
     taken, skipped = parse(text, about, effect, warnings.append)
     if skipped and not taken:
-        raise Rejected(f"{path} has no entry; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
+        raise Rejected(f"{path} has no valid entries; line {skipped[0].line}: {skipped[0].why}", subject=str(path))
     if sync and before and not text.strip():  # A failed download leaves an empty file.
         command = shlex.join(["greylist", "lists", "drop", name])
         raise Rejected(f"{path} is empty", subject=str(path), remedy=f"to remove its entries: {command}")
@@ -219,6 +219,6 @@ def _read(path: Path) -> str:
         raise Rejected(f"{path} has more than {LIST_FILE_LINES} lines", subject=str(path), remedy="shorten it")
     text = to_text(content)
     if "\0" in text:
-        remedy = "unpack it; of a Postfix table give the source, not the .db"
-        raise Rejected(f"{path} is no text file", subject=str(path), remedy=remedy)
+        remedy = "unpack it; for a Postfix table, give the source file, not the .db"
+        raise Rejected(f"{path} is not a text file", subject=str(path), remedy=remedy)
     return text

@@ -126,7 +126,9 @@ def parse(
             for kind, pattern in to_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:
-                    raise Rejected(f"a file takes {limits.LIST_EXPRESSIONS} regular expressions", remedy="use domains")
+                    raise Rejected(
+                        f"a file may have at most {limits.LIST_EXPRESSIONS} regular expressions", remedy="use domains"
+                    )
                 first, _ = entries.setdefault((rules.list_of(own), kind, pattern), (own, comment and _comment(comment)))
                 if first != own:
                     raise Rejected(f"an earlier line says {first}", remedy="remove one of them")
@@ -232,23 +234,23 @@ def _pattern(written: str, about: str) -> tuple[str, str]:
         raise Rejected("negation is not supported", remedy="write the exception as an entry with the opposite effect")
     if written.startswith("/"):
         if not rules.is_expression(expression := written.removesuffix("i")):
-            raise Rejected("a regular expression is written /.../, without spaces and with no flag but i")
+            raise Rejected("a regular expression must be written /.../, without spaces and with no flag other than i")
         kind = rules.CLIENT_NAME if is_client else about
         return kind, to_pattern(kind, expression)
     written = _unquote(written)
     if "@" in written or written == "<>":
         if is_client:
-            raise Rejected("a mail address is no client", remedy="import it with --about sender or recipient")
+            raise Rejected("a mail address is not a client", remedy="import it with --about sender or recipient")
         if not written.startswith(("@", "*@")):
             return about, to_pattern(about, to_ascii(to_pattern(about, written)))
         written = written.partition("@")[2]
     elif written == rules.EVERYBODY or _NUMERIC.fullmatch(written):
         if not is_client:
-            raise Rejected(f"it is no {about} and no domain", remedy="import networks with --about client")
+            raise Rejected(f"it is neither a {about} nor a domain", remedy="import networks with --about client")
         return rules.CLIENT, _network(written)
     domain = to_ascii(rules.normal_pattern(domain_kind, written))
     if not _DOMAIN.fullmatch(domain):
-        raise Rejected("it is no domain", remedy="write it as in example.org, or a regular expression as /.../")
+        raise Rejected("it is not a domain", remedy="write it as in example.org, or a regular expression as /.../")
     return domain_kind, domain
 
 

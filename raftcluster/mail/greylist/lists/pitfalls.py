@@ -20,8 +20,8 @@ _ATOM: Final = re.compile(
 )
 """Matches one character, class or parenthesis of a regular expression, with its quantifier."""
 _OTHER_SYNTAX: Final = {
-    r"(?<!\\)\{,[0-9]+\}": "{,N} is no repetition here: write {0,N}",
-    r"\\<[\w(\[](?!.*\\>\$)|(?<=[\w)\]])\\>(?!\$)": r"\< and \> are no word boundaries here: write \b",
+    r"(?<!\\)\{,[0-9]+\}": "{,N} is not a repetition here: write {0,N}",
+    r"\\<[\w(\[](?!.*\\>\$)|(?<=[\w)\]])\\>(?!\$)": r"\< and \> are not word boundaries here: write \b",
 }
 _ADDRESS: Final = re.compile(r"[0-9]+\.[0-9.]*|[0-9a-f]*:[0-9a-f:]*", re.IGNORECASE)
 

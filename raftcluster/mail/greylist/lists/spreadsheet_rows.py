@@ -51,9 +51,9 @@ class Row(NamedTuple):
             if contradiction.match(cell):
                 return _comment_warning(cell)
         if self.is_cut:
-            return "a cell goes on in the next line, where an action would be missed; remove the line break"
+            return "a cell continues on the next line, where an action would be missed; remove the line break"
         if re.fullmatch(r'"?[\w-]+"?', self.pattern) and any(map(_LIKE_A_PATTERN.fullmatch, self.cells)):
-            return f"{self.pattern:.40} is taken as the pattern; if it is none, move the pattern to the first column"
+            return f"{self.pattern:.40} is taken as the pattern; if that is wrong, move the pattern to the first column"
         before_action = self.cells[: self.action_column or 0]
         if second := next(filter(_LIKE_A_PATTERN.fullmatch, before_action), ""):
             return f"{second!r:.40} is taken as a comment; if it is a pattern, give it a line of its own"

@@ -173,7 +173,11 @@ class LocalDecisions(Background):
         The attempt times out at `end`, a `time.monotonic` value.
         """
         if not self._start(_MergeFirst(key, end, on_merged)):
-            on_merged(Unavailable("too many checks wait for what this node decided alone", subject=self._host.name))
+            on_merged(
+                Unavailable(
+                    "too many checks are waiting for this node's local records to be merged", subject=self._host.name
+                )
+            )
 
     def find(self, request: CheckRequest) -> Own:
         """Return the node's local records for a request."""
@@ -215,7 +219,7 @@ class LocalDecisions(Background):
             try:
                 self.start()
             except RuntimeError as error:  # The system is out of threads. The next request retries.
-                self._warnings.warning(f"the node cannot decide alone: {error}", "decide")
+                self._warnings.warning(f"the node cannot decide locally: {error}", "decide")
                 return False
             for job in jobs:
                 self._queued_checks += _checks_in(job)
@@ -231,7 +235,7 @@ class LocalDecisions(Background):
     def _step(self) -> float:
         lists, has_merge_failed = self._take_jobs()
         if late := [each for each in self._awaited_merges if each.end <= time.monotonic()]:
-            text = "the cluster has not taken what this node decided alone in time"
+            text = "the cluster did not merge this node's local records in time"
             self._resume_checks(late, Unavailable(text, subject=NAME))
         added = self._decide(lists) if lists else 0
         if not self._is_merging and (self._awaited_merges or not (lists or has_merge_failed)):
@@ -280,7 +284,7 @@ class LocalDecisions(Background):
                 return
         except STORE_ERRORS as error:
             # The cluster decides without the node's record, which is merged later if it can be read.
-            self._warnings.warning(f"what the node decided alone cannot be read: {error}", "read")
+            self._warnings.warning(f"the node's local records cannot be read: {error}", "read")
         job.on_merged(None)
 
     def _decide(self, jobs: list[CheckList]) -> int:
@@ -301,7 +305,7 @@ class LocalDecisions(Background):
                     self._recent_outcomes.popitem(last=False)
         # The last two errors come from a corrupt row in the cluster's tables.
         except (RaftclusterError, ValueError, cut_short) as error:
-            self._warnings.warning(f"the node cannot decide alone: {error}", "decide")
+            self._warnings.warning(f"the node cannot decide locally: {error}", "decide")
         finally:
             for job, answer in zip(jobs, answers, strict=True):
                 job.on_decided(answer)
@@ -327,7 +331,9 @@ class LocalDecisions(Background):
         """Return the rows that contain guessed times, converted to cluster time."""
         if not correction.shift:
             return {}
-        log.info("the times of what this node decided alone move by %+d s to cluster time", correction.shift // 1000)
+        log.info(
+            "shifting the times of this node's local records by %+d s to match cluster time", correction.shift // 1000
+        )
         records = self._records.changed_by(correction.of_record)
         aliases = self._aliases.changed_by(lambda alias: alias._replace(expires=records.get(alias.key, alias).expires))
         clients = self._clients.changed_by(correction.of_client)
@@ -432,7 +438,7 @@ class LocalDecisions(Background):
                 return
             batch = self._next_batch()
         except STORE_ERRORS as error:
-            self._warnings.warning(f"what the node decided alone cannot be read: {error}", "read")
+            self._warnings.warning(f"the node's local records cannot be read: {error}", "read")
             self._resume_checks(self._awaited_merges, error)
             return
         if batch is not None:
@@ -463,16 +469,16 @@ class LocalDecisions(Background):
         table, rows, _, error = job
         self._is_merging = False
         if isinstance(error, Rejected) and not isinstance(error, Refusal):  # A retry would be rejected too.
-            log.error("the cluster does not take what the node decided alone, it is dropped: %s", error)
+            log.error("the cluster rejected a batch of this node's local records; dropping it: %s", error)
             error = None
         if error is None:
             try:
                 table.remove(rows)
             except STORE_ERRORS as failure:  # The rows will be merged again, which is idempotent.
-                self._warnings.warning(f"what was merged cannot be removed: {failure}", "remove")
+                self._warnings.warning(f"merged local records cannot be deleted: {failure}", "remove")
             else:
                 if table is self._records and not table.keys:
-                    log.info("what this node decided alone is merged")
+                    log.info("this node's local records have been merged")
         if table is self._records:
             self._resume_checks([each for each in self._awaited_merges if each.key in rows], error)
         return error is not None
@@ -490,7 +496,7 @@ class LocalDecisions(Background):
             for table in self._tables.values():
                 table.remove_expired(self._time.certain, most)
         except STORE_ERRORS as error:
-            self._warnings.warning(f"what the node decided alone cannot be read: {error}", "read")
+            self._warnings.warning(f"the node's local records cannot be read: {error}", "read")
 
 
 def _checks_in(job: CheckList | _MergeFirst) -> int:

@@ -186,7 +186,7 @@ class LocalTable(Generic[R]):
             value = self._decode_if_intact(key, row)
             if value is None:
                 log.error(
-                    "the row %s%s of this node's own store is damaged, and dropped", self.prefix.decode(), key.hex()
+                    "the row %s%s in this node's local store is damaged; dropping it", self.prefix.decode(), key.hex()
                 )
                 self.remove({key: row})
             else:

@@ -99,7 +99,7 @@ class Records:
             Unavailable: The node cannot provide this consistency in time.
         """
         if not 0 < to_count(limit, "limit") <= limits.SCAN_ROWS:
-            raise Rejected(f"a page has 1 to {limits.SCAN_ROWS} records, not {limit}", subject="limit")
+            raise Rejected(f"a page must have 1 to {limits.SCAN_ROWS} records, not {limit}", subject="limit")
         limit = int(limit)
         selection = _Spellings(named) if any(named.values()) else None
         found: list[dict[str, Value]] = []
@@ -132,7 +132,7 @@ class Records:
         try:
             start = bytes.fromhex(after) + b"\0" if after else b""
         except ValueError:
-            raise Rejected(f"{after!r:.40} is no place in the records", subject="after") from None
+            raise Rejected(f"{after!r:.40} is not a valid position in the records", subject="after") from None
         most = _rows_per_read(selection) if selection else min(HINTED_ROWS, max(limit, LOOK_ROWS))
 
         def read(tables: ReadTables, now: int) -> dict[str, Value]:
@@ -186,7 +186,9 @@ class Records:
         while (step := next(steps))["searched"] < 1:
             if time.monotonic() >= end:
                 raise Unavailable(
-                    "not all is forgotten yet", subject=step["named"], remedy="it goes on by itself with the mail"
+                    "not all records have been forgotten yet",
+                    subject=step["named"],
+                    remedy="the rest is forgotten automatically as mail arrives",
                 )
         return {"forgotten": step["forgotten"], "named": step["named"]}
 
@@ -387,5 +389,7 @@ def _selection(named: dict[str, str | None]) -> Selection:
     patterns = {name.replace("_", "-"): pattern for name, pattern in named.items() if pattern is not None}
     for kind in patterns:
         if kind not in KINDS:
-            raise Rejected(f"records are not named by {kind:.40}", subject=kind, remedy=f"by {', '.join(KINDS)}")
+            raise Rejected(
+                f"records cannot be selected by {kind:.40}", subject=kind, remedy=f"select by {', '.join(KINDS)}"
+            )
     return Selection({kind: normal_pattern(kind, pattern) for kind, pattern in patterns.items()})

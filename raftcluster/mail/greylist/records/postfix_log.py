@@ -66,7 +66,7 @@ def _lines(log: BufferedIOBase) -> Iterator[list[bytes]]:
         gap = 0 if lines else gap + len(data)
         if gap > LOG_GAP_BYTES:
             name = str(getattr(log, "name", "the log"))
-            text = f"{name} has no line end within {LOG_GAP_BYTES} bytes"
+            text = f"{name} has no newline within {LOG_GAP_BYTES} bytes"
             raise Rejected(text, subject=name, remedy="give Postfix's log; `tr -d '\\0'` removes a hole from it")
         yield lines
     yield [rest]

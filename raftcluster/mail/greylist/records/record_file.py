@@ -71,7 +71,7 @@ Put = Callable[[list[list[Value]], list[Value] | None], list[int]]
 def exported(header: dict[str, Value], page: Callable[..., dict[str, Value]], form: Format) -> Iterator[str]:
     """Return the lines of a file with all records that `page(after=...)` returns."""
     if form not in ("jsonl", "csv"):
-        raise Rejected(f"no format {form!r:.20}", subject="format", remedy="jsonl or csv")
+        raise Rejected(f"unknown format {form!r:.20}", subject="format", remedy="use jsonl or csv")
     return _export_lines(header, page, form)
 
 
@@ -127,7 +127,7 @@ def loaded(
             counts = put_all(_read(file, here, lambda _: None), put, why)
     except OSError as error:
         text = f"{path}: {error.strerror or error}"
-        raise Refusal(text, subject=os.fspath(path), remedy="name a file that can be read") from error
+        raise Refusal(text, subject=os.fspath(path), remedy="specify a readable file") from error
     if faults > FAULTS_NAMED:
         warnings.append(f"and {faults - FAULTS_NAMED} more lines")
     return {"records": records, **counts, **({"warnings": warnings} if warnings else {})}
@@ -213,7 +213,7 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
     ended = False
     for place, (number, line) in enumerate(_lines(file)):
         if ended:
-            on_fault(_line_error(number, "there is more behind the last line"))
+            on_fault(_line_error(number, "there is more data after the last line"))
         try:
             if not line.endswith("\n"):
                 raise ValueError("is cut, or longer than any record")
@@ -222,7 +222,7 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
                 _check_header(_values(form, _HEADER, line, MAGIC), here)
             elif form == "csv" and line.startswith(("key", '"key"')):
                 if _cells(line) != list(_COLUMNS):
-                    raise _line_error(number, "the columns are others")
+                    raise _line_error(number, "the columns differ from those of an export")
             elif line.startswith(('{"records"', "end", '"end"')):
                 ended = True
                 written, checksum = _values(form, _TRAILER, line, "end")
@@ -235,17 +235,17 @@ def _read(file: TextIO, here: dict[str, Value], on_fault: Callable[[Rejected], N
                 yield _record(*_values(form, _COLUMNS, line))
                 count += 1
         except (ValueError, TypeError, LookupError, error, RecursionError) as wrong:
-            reason = str(wrong) if type(wrong) is ValueError else "is no record"
+            reason = str(wrong) if type(wrong) is ValueError else "is not a record"
             if place > 0:
                 on_fault(_line_error(number, reason))
             elif reason.startswith(("is of version", "is cut")):
                 raise _line_error(number, reason) from wrong
             else:
                 remedy = "nothing was imported; `greylist move-in` reads plain CSV and the files of other greylisters"
-                raise _line_error(number, "is not the beginning of greylist records", remedy) from wrong
+                raise _line_error(number, "is not the header of a greylist export", remedy) from wrong
         digest.update(_raw(line))
     if not ended:
-        on_fault(_line_error(number + 1, "the last line is missing: the file is cut"))
+        on_fault(_line_error(number + 1, "the last line is missing: the file is truncated"))
 
 
 def _check_header(values: list[Any], here: dict[str, Value]) -> None:
@@ -255,7 +255,7 @@ def _check_header(values: list[Any], here: dict[str, Value]) -> None:
     for name, there in zip(("network4", "network6"), networks, strict=True):
         if there != here[name]:
             raise Rejected(
-                f"line 1: the records are of networks of /{there}, here they are of /{here[name]}",
+                f"line 1: the records use /{there} networks, but this cluster uses /{here[name]}",
                 subject=name,
                 remedy=f"set the greylist's {name} to {there} first; nothing was imported",
             )
@@ -273,7 +273,7 @@ def _record(
     counters: Any,
 ) -> Row:
     if not all(type(each) is int for each in (first, last, expires)) or type(passed) is not bool:
-        raise ValueError("has times that are no numbers, or has passed neither true nor false")
+        raise ValueError("has times that are not numbers, or `passed` is neither true nor false")
     triplet = Triplet(_raw(network), _raw(sender), _raw(recipient))
     if "'" in sender + recipient and key_of(triplet.pack()).hex() != key:  # Older versions did not guard formulas.
         triplet = Triplet(*(_raw(_GUARD.sub("", each)) for each in (network, sender, recipient)))
@@ -282,7 +282,7 @@ def _record(
     if not all(type(count) is int for _, *counts in nodes for count in counts) or any(
         len(node) != NODE_BYTES or not node.strip(b"\0") for node, _, _ in nodes
     ):
-        raise ValueError("has a counter of no node, or one that is no number")
+        raise ValueError("has a counter without a valid node, or one that is not a number")
     row = Record(first, last, expires, passed, nodes, packed).pack()
     inspect_record(bytes.fromhex(key), row)
     return bytes.fromhex(key), row
@@ -324,7 +324,7 @@ def _values(form: Format, names: Sequence[str], line: str, tag: str = "") -> lis
     if form == "jsonl":
         found = json.loads(line)
         if len(found) != len(names):
-            raise ValueError("has other fields than a record")
+            raise ValueError("does not have the fields of a record")
         return [found[name] for name in names]
     cells = _cells(line)
     if tag and cells.pop(0) != tag:
@@ -347,7 +347,7 @@ def _cells(line: str) -> list[str]:
     try:
         (cells,) = csv.reader([line], delimiter=";" if ";" in line.partition(",")[0] else ",", strict=True)
     except csv.Error as wrong:
-        raise ValueError(f"is no line of CSV: {wrong}") from wrong
+        raise ValueError(f"is not valid CSV: {wrong}") from wrong
     return cells
 
 
@@ -357,7 +357,7 @@ def _text(part: bytes) -> str:
 
 def _raw(text: Any) -> bytes:
     if type(text) is not str:
-        raise ValueError("has an address or a node that is no text")
+        raise ValueError("has an address or a node that is not a string")
     return text.encode("utf-8", "surrogateescape")
 
 

@@ -35,15 +35,15 @@ def check_types(mail: object) -> None:
         raise invalid("mail", mail, "give a Mail")
     given: dict[str, object] = mail._asdict()
     if not isinstance(given["client"], str):
-        raise invalid("client", mail.client, "give the IP address as text")
+        raise invalid("client", mail.client, "give the IP address as a string")
     for name in ("sender", "recipient"):
         if not isinstance(given[name], (str, bytes)):
-            raise invalid(name, given[name], 'give the address as text; the null sender is ""')
+            raise invalid(name, given[name], 'give the address as a string; the null sender is ""')
     for name in ("client_name", "instance"):
         if not isinstance(given[name], str | None):
-            raise invalid(name, given[name], "give text")
+            raise invalid(name, given[name], "give a string")
     if not isinstance(given["helo"], str | bytes | None):
-        raise invalid("helo", mail.helo, "give text")
+        raise invalid("helo", mail.helo, "give a string")
     if mail.pool:
         raise invalid("pool", mail.pool, "leave it out: the node finds the pool")
 

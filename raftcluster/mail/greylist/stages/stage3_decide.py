@@ -96,7 +96,7 @@ class Decider:
     def _decide_by_records(self, batch: MailBatch, on_decided: OnDecided) -> None:
         local = self._local
         if not batch.current.replicate:
-            error_if_full = Unavailable("its own table takes no more", subject=self._host.name)
+            error_if_full = Unavailable("the node's own table cannot accept more checks", subject=self._host.name)
             self._decide_locally(batch, on_decided, [error_if_full] * len(batch.mails))
         elif local is not None and local.may_have_records:
             self._merge_and_propose(local, batch, on_decided)
