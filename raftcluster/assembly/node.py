@@ -66,7 +66,7 @@ class NodeSettings(TypedDict, total=False):
     files: str | os.PathLike[str] | None
     """The folder to which the shared files are written; see docs/mail/shared-tables.md. An arbiter writes none."""
     roster: Roster | None
-    """The hosts that the node admits if they prove that they know the secret; see docs/cluster/roster.md.
+    """The list of hosts that may join by proving that they know a shared secret; see docs/cluster/roster.md.
 
     A `Service` with an empty directory forms the cluster with these hosts.
     """

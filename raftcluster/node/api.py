@@ -152,7 +152,7 @@ class NodeApi(Closing):
 
     @property
     def has_mail(self) -> bool:
-        """False if the cluster was created without mail. Its nodes then have none of the mail features."""
+        """False if the cluster was created without mail, in which case its nodes have none of the mail features."""
         return has_mail(self.facts)
 
     @property
@@ -306,7 +306,7 @@ class NodeApi(Closing):
         return await self._runtime.aquery(machine, guarded, consistency=consistency, deadline=deadline)
 
     def _guarded(self, machine: str, read: Callable[[ReadTables, int], T]) -> Callable[[ReadTables, int], T]:
-        """Wrap a caller's read function so that it is reported if slow, and cannot keep the tables."""
+        """Wrap a caller's read function, to report slow reads and to prevent use of the tables after it returns."""
         if machine in self._machines.embedded:
             read = partial(self._machines.watch.run, machine, "query", read)
         return partial(run_scoped, read)

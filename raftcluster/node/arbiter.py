@@ -57,10 +57,10 @@ class Arbiter(Background):
         return ARBITER_RETRY_SECONDS if self._runtime.call(self._transfer) else ARBITER_LOOK_SECONDS
 
     def _transfer(self, replica: Replica) -> bool:
-        """Start a leadership transfer to a voter that would remain the leader. Runs on the tick thread.
+        """Start a leadership transfer to an up-to-date voter that has a good clock and is not an arbiter.
 
         Return False if there is no such voter, or if another node is the leader. Also return False if this node
-        recently took over because the previous leader could not reach all voters.
+        recently took over because the previous leader could not reach all voters. Runs on the tick thread.
         """
         if replica.leadership.is_bridging:
             return False

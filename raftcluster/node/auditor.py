@@ -51,7 +51,7 @@ POLL_SECONDS: Final = 5.0
 LEADERLESS_SECONDS: Final = 2.0
 """Time without a leader after which an event is recorded. An election takes less."""
 START_ATTEMPTS: Final = 5
-"""How many times a new node tries to read the baseline for its events. A read can time out on a busy host."""
+"""Number of attempts that a new node makes to read the baseline for its events. Reads can time out on a busy host."""
 REFUSED_HOSTS: Final = 256
 """Maximum number of refused hosts that are remembered in order to suppress duplicate events."""
 
@@ -138,7 +138,7 @@ class Auditor(Background):
         self._wake.set()
 
     def post_start(self, product: str, address: Address) -> None:
-        """Queue an event for the node's start, and another that names the artifact if the program was pushed here."""
+        """Queue the `node-started` event and, if the software was installed over SSH, one that names the artifact."""
         self.post("node-started", version=product, listen="{}:{}".format(*address))
         if pushed := artefact.running():
             self.post("node-artefact", artefact=pushed)
@@ -205,7 +205,7 @@ class Auditor(Background):
             self._recorder.note(self._final_event)
 
     def _report_changes(self) -> None:
-        """Record the new changes in the audit trails of those state machines that may have some."""
+        """Record events for the new audit trail entries of each state machine that may have changed."""
         machines = {name for name, event in self._new.items() if event.is_set()}
         if time.monotonic() >= self._next_full_report:
             self._next_full_report = time.monotonic() + POLL_SECONDS

@@ -33,7 +33,8 @@ class ChangeFeed:
     ) -> None:
         """Load the stored position in each trail.
 
-        Every step along a trail counts as progress of `job`, because a node that was down may have a long backlog.
+        Each trail entry that is processed counts as progress of `job`, because a node that was down may have a long
+        backlog.
         """
         self._job = job
         self._host = host
@@ -98,7 +99,7 @@ class ChangeFeed:
 
 
 def keep_progress(directory: DataDirectory, name: str, progress: object) -> None:
-    """Save how far events have been recorded. If saving fails, events are duplicated after a restart."""
+    """Save the position up to which events have been recorded. If this fails, a restart duplicates some events."""
     try:
         directory.write(name, json.dumps(progress).encode())
     except RaftclusterError as error:

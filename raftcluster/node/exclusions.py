@@ -119,8 +119,8 @@ class Exclusions(Background):
     def _stop(self, reason: str, stored: Evidence | None = None) -> None:
         """Stop this node by raising `Excluded`.
 
-        `stored` is the evidence that was saved before startup. If it is given, the other members are contacted to work
-        out the error's remedy, so it must not be given on the tick thread.
+        At startup, pass the evidence from the file as `stored`. The other members are then contacted to determine the
+        error's remedy, so `stored` must not be passed on the tick thread.
         """
         name = self._facts["name"]
         step = stored_step(
@@ -166,7 +166,7 @@ class Exclusions(Background):
 
 
 def evidence_parts(cluster_id: str, evidence: Mapping[str, Any]) -> list[bytes]:
-    """Return the evidence file's JSON object in parts: the findings, one part per member's receipt, and the end.
+    """Serialize the evidence as a JSON object, split into a header, one part per member's receipt, and a trailer.
 
     A crash may leave a mix of old and new parts. The result is still valid evidence, because members keep their order
     and receipts are independent of each other. A single receipt must not be torn, or it would look like a receipt that

@@ -28,7 +28,7 @@ _Check = Callable[[Any, Collection[str]], Any]
 _STATUS_KEYS: Final = frozenset(NodeStatus.__annotations__)
 _WORKER_FACTS: Final = ("id", "minor", "name", "version")
 _ALARM_CODES: Final = frozenset(code for code, kind in KINDS.items() if kind.is_reserved) | {"extension"}
-"""Alarm codes that members act on, and that an application's extension therefore must not raise."""
+"""Reserved alarm codes. Members react to these alarms, so an application's extension must not raise them."""
 
 # Extensions and gated machines in use by a node of this process. Keyed by `id`, because they may be unhashable.
 _in_use: Final[WeakValueDictionary[int, object]] = WeakValueDictionary()

@@ -21,7 +21,8 @@ log = logging.getLogger("raftcluster.node")
 HOOK_SECONDS: Final = 1.0
 """Timeout for a hook of an application's extension.
 
-One of the callers is the alarm monitor, and the other members rely on its reports to see that this node is alive.
+The alarm monitor calls hooks, and must not be blocked for long, because its reports tell the other members that this
+node is alive.
 """
 
 _this_thread: Final = threading.local()
@@ -33,10 +34,11 @@ def is_in_hook() -> bool:
 
 
 class Hook:
-    """One hook, with its last result and its current fault. Usable from any thread except the tick thread.
+    """Runs one hook, and keeps its last result and its current fault. Usable from any thread except the tick thread.
 
-    A hook of an application's extension runs on its own thread, because it might block on anything. After it has timed
-    out, callers stop waiting for it until it returns in time again. The library's own hooks run on the caller's thread.
+    A hook of an application's extension runs on its own thread, because it might block on anything. After a timeout,
+    callers no longer wait for the hook until one of its calls finishes in time. The library's own hooks run on the
+    caller's thread.
     """
 
     def __init__(self, extension: str, name: str, *, is_built_in: bool) -> None:
@@ -75,7 +77,7 @@ class Hook:
         return None
 
     def retry(self) -> None:
-        """If the hook has a fault, retry its last call in the background, so that the fault clears once fixed."""
+        """If the hook is failing, retry its last call in the background, so that the alarm clears after a fix."""
 
         def repeat() -> None:
             with suppress(Unavailable):

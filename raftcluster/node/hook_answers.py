@@ -28,7 +28,7 @@ class WrongAnswerError(Exception):
 
 
 def plain(answer: object) -> Any:
-    """Return a hook's result as another process would receive it."""
+    """Return a hook's result after a round trip through the codec, which is how another process would receive it."""
     try:
         return unpack(pack(answer))
     except Exception as error:  # An application's object may raise anything.
@@ -46,7 +46,7 @@ def printable(answer: object) -> Any:
 
 
 def keys(answer: object, taken: Collection[str]) -> dict[str, Any]:
-    """Validate and return a mapping of plain values whose keys are strings that are not in `taken`."""
+    """Validate and return a mapping of plain values. Its keys must be strings, and must not be in `taken`."""
     if not isinstance(answer, Mapping):
         raise WrongAnswerError(f"a {type(answer).__name__} instead of a mapping")
     for key in answer:

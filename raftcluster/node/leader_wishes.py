@@ -20,10 +20,10 @@ def read_wishes(tables: ReadTables, time: int) -> Wishes:
 
 
 def _is_held(tables: ReadTables, time: int) -> bool:
-    """Return True if an operator recently transferred leadership, and has not set preferred members since.
+    """Return True if an operator recently transferred leadership, and has not changed the preferred members since.
 
-    This is read from the audit trail, which survives restarts and records transfers requested through a node of any
-    release.
+    The transfer is looked up in the audit trail, which survives restarts and records transfers requested through a node
+    of any release.
     """
     for number in range(audit_trail.read_count(tables), 0, -1):
         changes = audit_trail.read_changes(tables, after=number - 1, limit=1)

@@ -37,7 +37,7 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
 _KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
-"""The codes with which a readmission is refused when the node needs a token to get back in."""
+"""Codes of a refused readmission that mean that the node needs a token to rejoin."""
 
 
 class NodeMembership:
@@ -99,7 +99,7 @@ class NodeMembership:
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, voters.quorum, destroy_notes)
 
-        # The components that answer hosts that want to join.
+        # The components that handle join requests.
         self._inviter = Inviter(host, facts["cluster"], roster, lambda: self.members, mesh) if roster else None
         self._admission = Admission(
             host,
@@ -235,7 +235,8 @@ class NodeMembership:
     def serve_join(self, stream: Stream) -> None:
         """Serve a stream of the kind `JOIN`.
 
-        It comes from a host that has no certificate, or from a member that has moved or plans to destroy the cluster.
+        The stream comes either from a host that has no certificate, or from a member that has moved or plans to destroy
+        the cluster.
         """
         if not stream.peer:
             self._admission.join(stream)

@@ -16,7 +16,7 @@ _MIGRATE: Final = (
 
 
 def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unavailable:
-    """Return the error for the node `name`. It lists any running members that refuse links, with their reasons.
+    """Return the timeout error for the node `name`, listing any running members that refuse links and their reasons.
 
     `partner` is the name of the only voter, if this node has given up its vote.
     """

@@ -36,7 +36,8 @@ class Overview:
     ) -> None:
         """Set up the overview. Peers receive an empty answer until `start` is called.
 
-        `receipt` returns this node's own receipt, from which a stopped member can tell that this node was rolled back.
+        `receipt` returns this node's own receipt. A stopped member uses that receipt to detect that this node was
+        rolled back.
         """
         self._mesh = mesh
         self._receipt = receipt

@@ -19,7 +19,7 @@ from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop,
 log = logging.getLogger("raftcluster.cluster")
 
 LATE_SECONDS: Final = 1.0
-"""How long `give_up` waits beyond `GIVE_UP_SECONDS`, in case the tick thread, which enforces that timeout, hangs."""
+"""Extra time that `give_up` waits beyond `GIVE_UP_SECONDS`. The tick thread enforces that timeout, but may hang."""
 LOOK_SECONDS: Final = 0.02
 """Polling interval while a node waits for its vote."""
 

@@ -190,7 +190,7 @@ class PlannedStop:
                 replica.leadership.transfer()
 
     def _outcome(self, *, is_late: bool) -> StopOutcome | None:
-        """Return the outcome of the stop, or None while there is still something to wait for."""
+        """Return the outcome of the planned stop, or None if the node must keep waiting."""
         replica = self._replica
         tables = self._tables()
         voters = replica.journal.voters()

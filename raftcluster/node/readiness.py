@@ -20,7 +20,7 @@ from raftcluster.transport.mesh import Mesh
 
 
 class Readiness:
-    """The implementation of `Node.wait_ready`."""
+    """Waits for a node to catch up with its cluster. This implements `Node.wait_ready`."""
 
     def __init__(
         self,
@@ -82,8 +82,8 @@ class Readiness:
     def _announce_objects(self, end: float) -> None:
         """Tell the cluster which commands the application's objects support.
 
-        Doing so here makes a new command usable as soon as the last member's `open` returns. An application that lacks
-        an enabled command stops here.
+        Announcing them during startup makes a new command usable as soon as the last member's `open` returns. It also
+        stops the node early if the application lacks a command that is enabled.
         """
         while not self._objects.announce() and time.monotonic() < end:
             if self._runtime.failure is not None:

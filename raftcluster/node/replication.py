@@ -185,9 +185,9 @@ class Replication:
         )
 
     def _await_snapshot_after_rejoin(self) -> None:
-        """Keep a rejoined member from accepting entries until it has a snapshot that includes its own admission.
+        """Make a rejoined member refuse log entries until it has a snapshot that includes its own admission.
 
-        An earlier entry may hold the command that made the former member diverge, and could do so again.
+        An earlier entry may hold the command that made this node diverge before, and could have the same effect again.
         """
         if self._has_rejoined:
             members = ClusterTables(self.replica.applier.tables("cluster")).members()

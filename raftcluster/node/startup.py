@@ -64,7 +64,7 @@ def engine_alarms(allow_other: bool) -> dict[str, str]:
 def interpreter_alarms() -> dict[str, str]:
     """Return an alarm if the child process that issues certificates cannot run, or an empty dict otherwise.
 
-    That is no reason to refuse to start: the node works until its certificates need renewal, weeks later.
+    The node starts in either case, because it works until its certificates need renewal, weeks later.
     """
     try:
         mint.check_interpreter()
@@ -74,12 +74,12 @@ def interpreter_alarms() -> dict[str, str]:
 
 
 def named_features(facts: dict[str, Any], features: Sequence[str] | None) -> Sequence[str]:
-    """Return the application's `features`, or the features that a restore assumed if `features` is None."""
+    """Return `features`. If it is None, return the features that `restore` assumed the application to support."""
     return facts.get(ASSUMED, ()) if features is None else features
 
 
 def settle_features(directory: DataDirectory, facts: dict[str, Any], features: Sequence[str] | None) -> dict[str, str]:
-    """Return the `features` alarm while the node relies on features that a restore assumed, or else an empty dict.
+    """Return the `features` alarm if the node relies on features that `restore` assumed, or else an empty dict.
 
     Once the application passes `features`, the assumed ones are removed from node.json.
     """

@@ -24,7 +24,7 @@ from raftcluster.transport.ports import LinkInfo
 
 
 class StatusReader:
-    """The implementation of `Node.status`."""
+    """Collects a node's status from its components. This implements `Node.status`."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ def node_status(replica: Replica, facts: Mapping[str, Any], failure: Raftcluster
 
 
 def member_row(member: Member, link: LinkInfo | None, own: ReplicaStatus, match: int | None) -> MemberRow:
-    """Describe a member as the node with the status `own` sees it.
+    """Return a member's row in the status, from the point of view of the local node, whose status is `own`.
 
     `link` is the node's link to the member, if it has one. `match` is the member's value in `match_indexes`.
     """

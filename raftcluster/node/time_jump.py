@@ -24,7 +24,7 @@ log = logging.getLogger("raftcluster.node")
 
 
 def supervise_clock(replica: Replica, perishables: Sequence[Perishable]) -> None:
-    """Make the replica's clock consult the tables before it jumps."""
+    """Install the callbacks with which the replica's clock checks the tables before cluster time jumps forward."""
     replica.clock.can_jump = partial(_can_jump, replica)
     replica.clock.believed_ms = partial(_believed_ms, replica, perishables)
     replica.clock.has_applied_all = partial(_has_applied_all, replica)
@@ -52,7 +52,7 @@ def _log_held_back(lag_ms: float) -> None:
 
 
 def _can_jump(replica: Replica) -> bool:
-    """Return True unless a jump might cut short a lease, an invitation or a renewal of the certificates."""
+    """Return True if cluster time can jump without cutting short a lease, an invitation or a certificate renewal."""
     if not _has_applied_all(replica):
         return False
     now = replica.time()

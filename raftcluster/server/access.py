@@ -26,7 +26,7 @@ RIGHTS: Final[tuple[Right, ...]] = ("change", "read")
 
 
 def group_socket(directory: Path, right: str) -> Path:
-    """Return the socket of the group with this right."""
+    """Return the path of the socket for the group that has this right."""
     return directory / f"{right}.sock"
 
 

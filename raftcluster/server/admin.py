@@ -1,4 +1,4 @@
-"""The core's calls that only administrators may make, and the control socket client that makes them."""
+"""The core's administrator-only calls, and the client that makes them over the control socket."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ CALLS: Final = CallTable()
 
 
 class StatusWatch:
-    """An endless stream of `status()` results, one every `every` seconds."""
+    """An endless iterator that yields the result of `status()` at intervals of `every` seconds."""
 
     def __init__(self, status: Callable[[], Value], every: float) -> None:
         self._status = status
@@ -256,7 +256,7 @@ class RemoteCerts(ApiPart):
     @CALLS.declared("certs.abort")
     @draws_one_id
     def abort(self, *, reason: str = "", author: str = "") -> int:
-        """Abort the generation that is in preparation, unless it is already minted. Return its number."""
+        """Abort the pending generation, unless its certificates have already been issued. Return its number."""
 
     @CALLS.declared("certs.wait")
     def wait(self, number: int, *, seconds: float = 60.0) -> None:
@@ -273,7 +273,7 @@ class RemoteCerts(ApiPart):
     @CALLS.declared("certs.export")
     @draws_one_id
     def export(self, request: bytes, *, observer: bool = False, reason: str = "", author: str = "") -> dict[str, Value]:
-        """Admit the host that created the request file, as a voter or an observer. Return its bundle."""
+        """Admit the host that created the request file, as a voter or an observer. Return its certificate bundle."""
 
 
 class RemoteTeardown(ApiPart):
@@ -451,7 +451,7 @@ class CoreClient(NodeApi):
         return report  # type: ignore[no-any-return]
 
     def connection(self) -> NodeConnection:
-        """Return a new connection for each call, so that the call ends when the client exits."""
+        """Return a new connection. Each call has its own, so that the call ends when the client exits."""
         return NodeConnection(choose_socket(self._socket_path), reconnects=False)
 
     def release(self, connection: NodeConnection) -> None:
@@ -459,7 +459,7 @@ class CoreClient(NodeApi):
         connection.drop()
 
     def patience(self, seconds: float | None = None) -> float:
-        """Return how long a call waits for its node, which is the call's whole timeout.
+        """Return how long a call waits for the node to be reachable, which is the call's entire timeout.
 
         No shorter limit is needed, because connecting fails immediately if no node is running.
         """

@@ -40,7 +40,8 @@ SHARED_TABLES: Final = (CALLS, config.CALLS, leases.CALLS, notifications.CALLS)
 QUERY_READS: Final = 16_384
 """Maximum number of reads in one worker query. The tick thread does nothing else while it executes them.
 
-A worker repeats all earlier reads with each additional one, so it takes many minutes to approach this limit.
+Each time a query needs another row, the worker resends all of its earlier reads, so it would take many minutes to
+approach this limit.
 """
 _PRIVATE_MACHINES: Final = ("cluster", "config", "notifications")
 """Core state machines that other processes reach only through dedicated calls. Workers drive leases directly."""
@@ -154,7 +155,7 @@ QUERY: Final = CALLS.add(Call("query", api=_rows, run=_rows, run_in_loop=_arows)
 class RemoteProposer:
     """Sends commands to the node.
 
-    A replicated object's handle has one proposer per method, whose `caller` is that method's packed `MethodTypes`.
+    The handle of a replicated object has one proposer per method. `caller` is the packed `MethodTypes` of that method.
     """
 
     def __init__(self, client: StreamClient, caller: bytes | None = None) -> None:
@@ -245,7 +246,7 @@ class RemoteObjects(ApiPart):
         self._is_closed = False
 
     def proposer(self, machine: str, caller: bytes) -> RemoteProposer:
-        """Return the proposer for the commands of a method whose packed types are `caller`."""
+        """Return the proposer for one method of a replicated object. `caller` is the method's packed `MethodTypes`."""
         return RemoteProposer(self._client, caller)
 
     def lines(self, machine: str) -> Lines:

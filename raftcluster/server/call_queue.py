@@ -52,7 +52,7 @@ class CallQueue:
         self._bytes = 0
 
     def add(self, connection: ClientConnection, message: CallRequest, begin: Begin, seconds: float) -> None:
-        """Start a call now or within `seconds`, or else answer it with `Unavailable`."""
+        """Start a call, or queue it for up to `seconds`. If it cannot be started, answer it with `Unavailable`."""
         size = connection.request_bytes + CALL_BYTES
         if self.running < self._places and connection not in self._waiting:
             self._begin(connection, message, begin, 0.0)

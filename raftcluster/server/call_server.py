@@ -87,7 +87,7 @@ START_RETRIES: Final = 30
 The retries take about a minute in total.
 """
 WORKER_CONNECTIONS: Final = 128
-"""Number of connections that the worker socket always accepts. It accepts more as far as `open_files` allows."""
+"""Number of connections that the worker socket always accepts. It accepts more if enough file descriptors are free."""
 BACKLOG: Final = 4_096
 """The listen backlog. All workers on a host connect simultaneously when their node comes back."""
 ACCEPTS: Final = 64
@@ -109,7 +109,7 @@ WORKER_STREAMS: Final = 64
 The streams of the application's extensions have a separate limit of the same size.
 """
 WORKER_LOOP_STREAMS: Final = limits.WORKER_PENDING // 2
-"""Maximum number of open streams on one connection, beyond which streams that run as loop tasks are refused.
+"""Maximum number of open streams on one connection. It is enforced only for streams that run as loop tasks.
 
 The limit leaves capacity for the connection's calls.
 """
@@ -143,10 +143,10 @@ def offered_calls(node: Any) -> dict[str, OfferedCall]:
 
 
 class CallServer:
-    """A socket that serves the `calls` of `node`. Any thread may call `start` and `close`, once each."""
+    """A Unix socket server that executes `calls` on `node`. Any thread may call `start` and `close`, once each."""
 
     speaks_first = True
-    """Whether the node's facts are sent as soon as a client connects."""
+    """Whether the server sends `about` as soon as a client connects, without waiting for a request."""
     frame_bytes = limits.WORKER_FRAME_BYTES
     """Maximum answer size for a client that has not identified its release."""
     streams = WORKER_STREAMS
@@ -173,7 +173,7 @@ class CallServer:
         self.path = os.fspath(path)
         self._socket_path = lasting_path(path)
         self.about: dict[str, Value] = {}
-        """The facts about the node that are sent to clients."""
+        """Information about the node that is sent to clients, such as its id and name."""
         self._node = node
         self._calls = calls
         self._name = f"raftcluster-{name}"
@@ -255,17 +255,17 @@ class CallServer:
                 pool.shutdown(cancel_futures=True)
 
     def facts(self) -> dict[str, Value]:
-        """Return the current value for `about`. May block on the node."""
+        """Return up-to-date information for `about`. May block on the node."""
         return {"version": VERSION, "minor": MINOR, "id": self._node.id, "name": self._node.name}
 
     def author(self, connection: ClientConnection) -> str:
-        """Return the default author, for changes in which the client names none."""
+        """Return the author to record for a change if the client does not name one."""
         return ""
 
     def _probe(self) -> None:
-        """Probe each call that has a shortcut, and raise an error if one would fail.
+        """Health-check each call that has a `Shortcut`, and raise an error if one would fail.
 
-        Only those calls count as successes or failures of the server's `Job`.
+        Only calls with a shortcut count as successes or failures of the server's `Job`.
         """
         for offered in self._calls.values():
             if offered.call.shortcut is not None:
@@ -290,7 +290,7 @@ class CallServer:
         self._connections.discard(connection)
 
     def asked(self, connection: ClientConnection, message: CallRequest) -> None:
-        """Answer a request, now or later."""
+        """Handle a client's request. The answer is sent immediately or when the call finishes."""
         try:
             if type(message.arguments) is bytes:
                 connection.takes_surrogates = True
@@ -321,7 +321,7 @@ class CallServer:
             connection.send(message.number, ERROR, describe(error))
 
     def trouble(self, kind: str, message: str) -> None:
-        """Count a problem, and log the first and then every hundredth of its kind."""
+        """Count a problem by `kind`. Log its first occurrence, and every hundredth after that."""
         self._counts[kind] += 1
         if self._counts[kind] % 100 == 1:
             self._log.warning("client: %s", message)
@@ -646,7 +646,7 @@ class CallServer:
         os.chmod(path, 0o600 if group is None else 0o660)
 
     async def _keep_listening(self) -> None:
-        """Listen again if the socket file is gone. Separate from the sweep, which may block on the node."""
+        """Recreate the socket if its file is gone. This runs separately from `_sweep`, which may block on the node."""
         if getattr(self._node, "closed", False):  # A node that was destroyed empties its directory.
             return
         if (listener := self._file.renew()) is not None:
@@ -657,7 +657,7 @@ class CallServer:
             self._loop.add_reader(listener.fileno(), self._accept)
 
     async def _sweep(self) -> None:
-        """Disconnect overdue clients, and send changed facts to the others."""
+        """Disconnect clients that have timed out, and send `about` to the remaining ones if it has changed."""
         self._loop.add_reader(self._listener.fileno(), self._accept)
         now = time.monotonic()
         is_pressed = sum(len(connection.unsent) for connection in self._connections) > UNSENT_BYTES

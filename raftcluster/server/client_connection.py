@@ -49,7 +49,7 @@ from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, Refus
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0
-"""Time within which a worker must read answers once its socket buffer is full."""
+"""How long a worker may leave its answers unread once its socket buffer is full."""
 READ_BYTES: Final = 32 * limits.KIB
 """Maximum number of bytes read from one connection before the other connections get their turn.
 
@@ -58,9 +58,9 @@ A frame that is longer than this counts toward `ARRIVING_BYTES`.
 ARRIVING_BYTES: Final = 128 * limits.MIB
 """Limit on the total size of the large frames being read. Further ones wait in their sockets."""
 BEGUN_SECONDS: Final = 1.0
-"""Minimum interval between BEGUN messages, which tell a worker that makes changes the node's applied index.
+"""Minimum interval between BEGUN messages, which report the node's applied index to a worker that is making changes.
 
-Each of them costs an extra write, which the interval avoids for most calls.
+Each message costs an extra write, so most calls go without one.
 """
 
 log = logging.getLogger("raftcluster.workers")
@@ -201,7 +201,7 @@ class ClientConnection:
             self._greet()
 
     def overdue(self, now: float, *, is_pressed: bool) -> str | None:
-        """Return the reason to disconnect the client, or None if it is not overdue.
+        """Return the reason to disconnect the client if it has timed out, or None otherwise.
 
         `is_pressed` means that unread answers are using too much memory, which shortens the time allowed for reading
         them.

@@ -28,7 +28,7 @@ ANSWER_BYTES: Final = 8 * limits.KIB
 
 
 class CacheKey(NamedTuple):
-    """Identifies a read, and the version of the configuration at the time that the read arrived."""
+    """The cache key: a read, together with the configuration's change count when the read arrived."""
 
     method: str
     arguments: bytes

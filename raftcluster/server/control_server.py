@@ -59,7 +59,7 @@ class ControlServer(CallServer):
 
 
 class GroupServer(ControlServer):
-    """A control socket for a group, limited to the calls that one of `access.RIGHTS` permits."""
+    """A control socket for a Unix group. It serves only the calls that the group's right permits; see `access`."""
 
     def __init__(
         self, node: Any, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]

@@ -32,7 +32,7 @@ Action = Literal["read", "set", "delete"]
 
 
 class ProductKeys(NamedTuple):
-    """The keys under one prefix, and the name of the dedicated call for each action.
+    """A group of raftcluster's own keys under one prefix, with the dedicated calls that read, set and delete them.
 
     If an action has None instead of a call, only root and the node's user may perform it.
     """
@@ -60,7 +60,7 @@ PRODUCT_KEYS: Final = (
 
 
 class KeyRights:
-    """What the restricted clients of one socket may do with configuration keys."""
+    """Decides which configuration keys the restricted clients of one socket may read, set and delete."""
 
     def __init__(self, may_call: Callable[[str], bool], *, has_mail: bool) -> None:
         rows = [row for row in PRODUCT_KEYS if has_mail or not row.needs_mail]
@@ -101,7 +101,7 @@ def _refusal(action: Action, subject: str) -> MissingPrivilege:
 
 
 class RestrictedOwner(NamedTuple):
-    """Stands in for the node as the owner of a `config.*` call, and offers no way around the restrictions."""
+    """A stand-in for the node in `config.*` calls. It exposes only `RestrictedConfig`, so nothing can bypass that."""
 
     config: RestrictedConfig
 

@@ -31,7 +31,7 @@ class LargeFrame(NamedTuple):
 
 
 class RefusedCall(NamedTuple):
-    """A frame's only call, with the reason why it is not executed. The connection remains usable."""
+    """A call that was alone in its frame and is refused with `error`. The connection remains usable."""
 
     number: int
     error: RaftclusterError

@@ -14,7 +14,7 @@ OPEN_FILES: Final = 65_536
 OTHER_FILES: Final = 1_512
 """Descriptors reserved for the node's own work, and for the 1,000 connections of a server such as an extension's."""
 SPARE_FILES: Final = 256
-"""Number of descriptors that workers always leave free, however many the application itself has open."""
+"""Number of descriptors that worker connections must leave free, regardless of how many the application uses."""
 SELECTABLE_FILES: Final = 1_024
 """The lowest descriptor number that `select` cannot handle. The application may depend on `select`."""
 
@@ -32,7 +32,7 @@ def raise_file_limit() -> None:
 
 
 def has_room(connections: int, descriptor: int) -> bool:
-    """Return True if workers may have this many `connections`, given the newest connection's `descriptor`."""
+    """Return True if enough file descriptors remain for `connections` workers. `descriptor` is the newest one's."""
     files = file_limit()
     under_low_limit = min(files, SELECTABLE_FILES) // 4
     # The kernel allocates the lowest free descriptor, so a high number means that few are left.

@@ -35,7 +35,7 @@ class Answer(NamedTuple):
     kind: int
     value: Value
     frees: CallQueue | None = None
-    """If this is the last message of a call, the queue in which the call's slot is released."""
+    """For the last message of a call, the queue whose slot the call releases. Otherwise None."""
     key: CacheKey | None = None
     """The key under which to cache the value, if any."""
 
@@ -50,7 +50,11 @@ class ThreadStream:
         send: Callable[[Answer], None],
         queue: CallQueue,
     ) -> None:
-        """Set up the stream that `work` opens. Opening it and fetching each item both run through `call`."""
+        """Set up the stream, without opening it.
+
+        `work` opens the stream. `call` is a wrapper that runs `work` and each fetch of an item. `queue` holds the slot
+        that is released when the stream ends.
+        """
         self._call = call
         self._work = work
         self._queue = queue

@@ -63,7 +63,7 @@ class CoreWorker(NodeApi, Closing):
         )
 
     def __copy__(self) -> Self:
-        """Return a worker that shares everything with this one. Without this method, `copy` would use `__reduce__`."""
+        """Return a shallow copy that shares this worker's state. By default, `copy` would fail in `__reduce__`."""
         twin = object.__new__(type(self))
         vars(twin).update(vars(self))
         return twin

@@ -36,7 +36,7 @@ class AlarmKind:
     """When the alarm is cleared, worded to complete the sentence "It ends ..."."""
 
     level: Literal["warning", "critical"] = "warning"
-    """`critical` if the alarm means that a node cannot decide with the cluster, or decides on different data."""
+    """`critical` if a node cannot make decisions together with the cluster, or makes them on different data."""
     unready: Unready | None = None
     """If set, the alarm makes the affected node unready."""
     is_measured: bool = False
@@ -52,7 +52,7 @@ class AlarmKind:
     is_obstacle: bool = False
     """Whether the alarm explains why members cannot connect. If so, it is addressed before any missing members."""
     is_advised: bool = False
-    """Whether the remedy depends on the other members. If so, the next step is appended to the alarm's text."""
+    """Whether the remedy depends on the other members' state. If so, the next step is appended to the text."""
     short_remedy: str = ""
     """The remedy to attach to the alarm when the reporting component's text names only the cause."""
     command: str = ""
@@ -66,7 +66,7 @@ class AlarmKind:
 
     @property
     def is_reserved(self) -> bool:
-        """True if members act on this code, so an application's extension must not raise it."""
+        """True if members react to this alarm code, in which case an application's extension must not raise it."""
         return self.is_measured or self.is_shared or self.level == "critical"
 
 

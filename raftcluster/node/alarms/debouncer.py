@@ -30,7 +30,7 @@ class Debouncer:
     ) -> list[ClusterAlarm]:
         """Return the active alarms, given the conditions that were `found` at time `now`.
 
-        A condition whose alarm is already `known` is raised without waiting for its hold time.
+        If a condition's alarm is already in `known`, it is raised immediately, without waiting for its hold time.
         """
         present = {each.alarm.key: each for each in found}
         self._since = {key: self._since.get(key, now) for key in present}

@@ -74,7 +74,10 @@ class DiskWatch(Background):
         return DISK_PROBE_SECONDS
 
     def _wait_while_frozen(self, descriptor: int) -> None:
-        """Block while the file system is frozen, by attempting a change that Linux refuses only after the thaw."""
+        """Block while the file system is frozen.
+
+        This calls `rmdir` on a regular file. The call always fails, but Linux waits for the thaw before rejecting it.
+        """
         with suppress(NotADirectoryError):
             self._file.rmdir()
 

@@ -48,7 +48,7 @@ def first_step(
 
 
 def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
-    """Return the step for a running host with an alarm about blocked connections, or None if there is no such host."""
+    """Return the next step if a running host has an alarm about blocked connections, or None otherwise."""
     # The alarms of a member that is down stay active, although their cause may be gone.
     running = situation.having(MemberStanding.UP)
     obstacles = sorted(alarm for alarm in alarms if kind_of(alarm.code).is_obstacle and alarm.subject in running)
@@ -71,7 +71,7 @@ def _commands_for(situation: Situation, alarm: ClusterAlarm, host: str) -> list[
 
 
 def _complete_roster(situation: Situation, absent: Sequence[str]) -> Step:
-    """Return the step for a cluster that lacks the `absent` voters of its roster."""
+    """Return the next step for a cluster that is still waiting for the roster's `absent` voters to join."""
     me = situation.me
     name, *others = absent
     cause = f"the cluster is not formed yet, because {name} is on the list of peers, but does not ask to join"

@@ -1,9 +1,11 @@
-"""Decides whether a node has recently shown that it can do its job. This module does no I/O.
+"""Decides whether a node is fit, meaning that it has recently shown that it can do its job.
 
 The health check, `/ready`, the status page and the metrics all use this decision. The absence of alarms is not enough,
-because an alarm needs a known cause, takes a few seconds, and depends on a thread to detect it. The reader of the
-status therefore decides, based on the age of the node's evidence. The existence of a status proves that the tick thread
-is running.
+because an alarm needs a known cause, takes a few seconds, and depends on a thread to detect it. The decision is
+therefore made by the reader of the status, from how long ago the node was last up to date and last checked its alarms.
+The existence of a status proves that the tick thread is running.
+
+This module does no I/O.
 """
 
 from __future__ import annotations

@@ -89,7 +89,7 @@ class NodeHealth:
 
 
 def _unfitness(status: NodeStatus) -> list[ClusterAlarm]:
-    """Return the `not-ready` warning in a list if the node is unfit and no alarm says so, or else an empty list.
+    """Return a list with the `not-ready` warning if the node is unfit but has no alarm for that, or else an empty list.
 
     This warning is neither sent to peers nor announced.
     """

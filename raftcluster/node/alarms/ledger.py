@@ -16,7 +16,7 @@ from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 
 
 class AlarmChange(NamedTuple):
-    """The raising or clearing of an alarm. Of two changes to the same alarm, the later one compares greater."""
+    """A record that an alarm was raised or cleared. Changes to the same alarm sort in chronological order."""
 
     number: int
     """Lamport timestamp: greater than that of every change, to any alarm, that the announcing node had seen."""

@@ -1,7 +1,7 @@
-"""Determines which members lack committed entries when there is no leader to track that.
+"""Determines which members lack committed entries while the cluster has no leader to keep track of them.
 
-`recover` refuses to run on such a member, so the advice must not recommend it. Members without a leader therefore tell
-each other where their logs end.
+`recover` refuses to run on such a member, so the operator must not be advised to run it there. Members without a leader
+therefore tell each other where their logs end.
 """
 
 from __future__ import annotations

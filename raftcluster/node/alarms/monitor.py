@@ -1,7 +1,8 @@
-"""The alarm monitor: a thread that samples the node, drives the `tracker`, and propagates the changes.
+"""The alarm monitor: a thread that samples the node, drives the `tracker`, and propagates alarm changes.
 
-Every node records the events, the leader publishes the notifications, and the announcer runs the operator's command.
-This thread's reports are the node's sign of life, so anything that may block runs on short-lived helper threads.
+When an alarm is raised or cleared, every node records an event, the leader publishes a notification, and one chosen
+node (the announcer) runs the operator's command. Peers treat this thread's reports as the node's heartbeat, so anything
+that may block runs on short-lived helper threads.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ LOOKUP_SECONDS: Final = 60.0
 LOOKUP_AGAIN_SECONDS: Final = 3.0
 """Interval between lookups while a name does not resolve, this host's address is lost, or a voter has no link."""
 STREAM_AGAIN_SECONDS: Final = 3.0
-"""Interval between attempts to open a stream to a linked peer after a failure, until one succeeds."""
+"""Retry interval for opening a stream to a linked peer after a failed attempt."""
 
 
 class AlarmMonitor(Background):
@@ -152,7 +153,7 @@ class AlarmMonitor(Background):
         return found
 
     def next_step(self, status: NodeStatus) -> NextStep | None:
-        """Return what the operator of a node with this status should do next, or None if its health is OK."""
+        """Return the operator's next step for a node with this status, or None if the node's health is OK."""
         alarms = split_observers(NodeHealth.from_status(status).alarms, self._tracker.alarms.values())
         if not alarms:
             return None

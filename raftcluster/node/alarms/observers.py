@@ -33,7 +33,10 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
 
 
 def split_observers(shown: Iterable[ClusterAlarm], alarms: Iterable[ClusterAlarm]) -> list[ClusterAlarm]:
-    """Return `shown`, with each aggregated observer warning expanded into the matching per-host `alarms`."""
+    """Undo `join_observers`: return `shown` with each aggregated warning replaced by the per-host alarms behind it.
+
+    The per-host alarms are taken from `alarms`.
+    """
     by_warning: dict[str, list[ClusterAlarm]] = {}
     for alarm in alarms:
         by_warning.setdefault(f"observers-{alarm.code}", []).append(alarm)

@@ -1,4 +1,4 @@
-"""Detects that this host has lost the IP address that the other members dial.
+"""Detects when this host loses the IP address at which the other members connect to it.
 
 An advertised address need not belong to the host, for example behind NAT. An address therefore counts as lost only if
 the host once had it.
@@ -18,9 +18,9 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
 _FIELD: Final = "own_addresses"
-"""The field of node.json that lists the advertised IP addresses that were last found on this host.
+"""The node.json field that lists which of the advertised IP addresses were last found on this host.
 
-It keeps its value while the host has none of them.
+The field is left unchanged while the host has none of the advertised addresses.
 """
 
 

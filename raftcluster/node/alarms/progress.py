@@ -24,7 +24,7 @@ At a quiet site, a smaller number of checks may each have coincided with an elec
 LATE_CHECKS_SECONDS: Final = 60.0
 """Time window over which the share of late checks is computed."""
 RECOVERY_SECONDS: Final = 2.5
-"""How long a recovering node still counts as degraded after the last step in which its checks mostly failed.
+"""How long a recovering node still counts as degraded, measured from the last sample in which most checks failed.
 
 Under overload, late answers come in waves.
 """
@@ -38,7 +38,7 @@ While the fault persists, the greylist's probes keep failing in place of the che
 
 
 class _Commit(NamedTuple):
-    """The commit index at one step."""
+    """The commit index at the time of one sample."""
 
     at: float
     commit_index: int
@@ -53,7 +53,7 @@ class _Position(NamedTuple):
 
 
 class LogHistory:
-    """Remembers the recent commit indexes, to find the members that stay behind."""
+    """A history of recent commit indexes, used to find members that keep lagging."""
 
     def __init__(self) -> None:
         # The first item is the newest one that is at least `BEHIND_SECONDS` old, once such an item exists.
@@ -82,9 +82,10 @@ class LogHistory:
 
 
 class DegradedSeries(NamedTuple):
-    """A run of steps in each of which at least half of the checks were answered without the cluster.
+    """A run of consecutive samples, in each of which at least half of the checks were answered without the cluster.
 
-    A step with no checks does not end the series. Once the series has become an alarm, neither does a brief recovery.
+    A sample with no checks does not end the series. Once the series has raised an alarm, a brief recovery does not end
+    it either.
     """
 
     began: float
@@ -94,12 +95,12 @@ class DegradedSeries(NamedTuple):
 
     @property
     def seconds(self) -> float:
-        """The time from the first step to the last one."""
+        """The duration of the series, from its first sample to its last."""
         return self.ended - self.began
 
 
 class _CheckStep(NamedTuple):
-    """The numbers of checks between two samples that were decided by the cluster, and answered without it."""
+    """Counts of the checks between two samples: those decided by the cluster, and those answered without it."""
 
     at: float
     decided: int
@@ -118,7 +119,10 @@ class CheckHistory:
         self._steps: deque[_CheckStep] = deque()
 
     def step(self, now: float, counts: CheckCounts) -> DegradedSeries | None:
-        """Record a new sample's counts. Return the current series if it is long and recent enough for an alarm."""
+        """Record the check counts of a new sample.
+
+        Return the current `DegradedSeries` if it is long and recent enough for an alarm, or None otherwise.
+        """
         decided = counts.decided - self._counts.decided
         degraded = counts.degraded - self._counts.degraded
         self._counts = counts
@@ -144,7 +148,10 @@ class CheckHistory:
         return series if is_long and is_recent else None
 
     def late_share(self) -> float:
-        """Return the share of recent checks answered without the cluster, in whichever of the two windows is worse."""
+        """Return the share of recent checks that were answered without the cluster.
+
+        The share is computed over both `OVERLOAD_SECONDS` and `LATE_CHECKS_SECONDS`, and the larger one is returned.
+        """
         return max(self._late_share_of(OVERLOAD_SECONDS), self._late_share_of(LATE_CHECKS_SECONDS))
 
     def _late_share_of(self, seconds: float) -> float:
@@ -166,10 +173,10 @@ class CheckHistory:
         return degraded / (decided + degraded)
 
     def forget_share(self) -> None:
-        """Reset `late_share` to the last step only, because the `degraded` alarm accounts for the earlier steps."""
+        """Drop all but the latest sample from `late_share`, because the `degraded` alarm covers the earlier ones."""
         self._steps = deque([self._steps[-1]])
 
     def clear(self) -> None:
-        """Forget the checks so far, because another alarm explains them."""
+        """Forget the failed checks so far. Called when another alarm already explains them."""
         self._series = None
         self.forget_share()

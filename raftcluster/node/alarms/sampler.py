@@ -34,14 +34,14 @@ from raftcluster.transport.mesh import Mesh
 JOINING_SECONDS: Final = 600.0
 """Grace period for the first start of a newly joined node, after which it counts as down."""
 _OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
-"""Link refusal reasons that show that a node of this cluster is running at the other end."""
+"""Reasons for a refused link that imply that the other end is a running node of this cluster."""
 
 
 class StateAge:
-    """Tracks when the node last had everything that a leader with a quorum had committed. Runs on the tick thread.
+    """Measures how long ago the node was last known to be up to date. Runs on the tick thread.
 
-    Every heartbeat refreshes this evidence, so it needs no other traffic. The replica itself forgets the evidence when
-    its role changes.
+    A node is up to date if it has everything that a leader with a quorum has committed. Every heartbeat can confirm
+    this, so no other traffic is needed. The time is kept here because the replica forgets it when its role changes.
     """
 
     def __init__(self) -> None:

@@ -32,11 +32,11 @@ from raftcluster.node.alarms.observers import join_observers
 from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 
 ALARM_STALL_SECONDS: Final = 3.0
-"""A gap between two samples that is longer than this means that this node was stalled."""
+"""Threshold for the gap between two samples, above which this node is assumed to have been stalled."""
 ALARM_STALL_COUNTS_SECONDS: Final = 0.5
-"""Seconds of disk wait to count for a write that is still pending after this node was stalled.
+"""Disk wait to count for a write that is still pending when this node resumes after a stall.
 
-The length of the stall is not counted, but the node was running when the stall ended.
+The stall itself is not counted, but the node must have been running for a moment at its end.
 """
 LATE_CHECKS_SHARE: Final = 0.1
 """Share of late checks that raises an alarm. A leader change stays below it."""
@@ -89,7 +89,7 @@ class AlarmTracker:
         self.own: list[ClusterAlarm] = []
         """The active alarms that this node detected itself, with those of other observers aggregated."""
         self.reached: set[str] = set()
-        """Members that a linked peer hears from. They are running even if this node has no link to them."""
+        """Members from which a linked peer receives reports. They are running even if this node has no link to them."""
         self.full: list[str] = []
         """Members that cannot write because their disks are full or hung."""
         self.report = _Report(alarms=[], links=[], has_command=has_command, announcer="", digest=self.ledger.digest)
@@ -116,7 +116,7 @@ class AlarmTracker:
         self._derived = Debouncer()
 
     def has_outage(self, sample: NodeSample) -> bool:
-        """Return True if this node cannot make changes, which explains why its jobs fail."""
+        """Return True if this node currently cannot commit changes, so that failures of its jobs are to be expected."""
         if sample.state_age > BEHIND_SECONDS or "storage" in sample.troubles or self._me in self.full:
             return True
         # A voter with a full disk still answers heartbeats, so the state stays fresh although nothing is committed.
@@ -288,7 +288,7 @@ class AlarmTracker:
             yield conditions.of_late_checks(sample, share)
 
     def _should_report_lag(self, sample: NodeSample, reports: Mapping[str, _Report], peer: str) -> bool:
-        """Return True if the peer recently had a link and does not report its own lag."""
+        """Return True if the peer recently had a link and is not reporting its own lag."""
         key = ("catching-up", sample.all_names[peer])
         reports_it_itself = peer in reports and reports[peer].has_alarm(key)
         return peer in self._linked and not reports_it_itself
@@ -324,9 +324,9 @@ class AlarmTracker:
         return len(losses)
 
     def _undecided(self, sample: NodeSample, silent: set[str], awaited: set[str]) -> dict[Key, ClusterAlarm]:
-        """Return the alarms that may or may not have cleared, because this node lacks the information to tell.
+        """Return the alarms that must stay active because this node cannot tell whether they have cleared.
 
-        `silent` are the peers without a report. `awaited` are those among them that do not count as down yet, for
+        `silent` are the peers without a report. `awaited` are the silent peers that do not count as down yet, for
         example just after this node started.
         """
         silent_names = {sample.names[each] for each in silent}

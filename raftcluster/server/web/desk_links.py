@@ -1,11 +1,12 @@
-"""Help desk links that every member accepts, and that can be listed and withdrawn individually.
+"""Help desk links, which are valid on every member and can be listed and withdrawn individually.
 
 A link's token has the form `desk.ID.SECRET`. The configuration key `help-desk/links/ID` stores the holder's name, the
 expiry and a hash of the token. As a result, the audit trail shows who issued or withdrew the link, and a node of
 release 0.2 replicates it without understanding it. Such a node accepts only tokens that it signed itself; see `tokens`.
 
-Restoring an earlier state never revives a link. `config rollback` does not, because only the first version of a key
-counts. A restore or a recovery does not, because the value includes the cluster's id, which both of them change.
+Going back to an earlier state never revives a link. After `config rollback`, the link stays invalid because only the
+first version of a key counts. After a restore or a recovery, it is invalid because its value includes the cluster's id,
+which has then changed.
 """
 
 from __future__ import annotations

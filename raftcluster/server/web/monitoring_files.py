@@ -46,7 +46,7 @@ def rules_with(added: Sequence[str]) -> str:
 
 
 def dashboard_with(added_figures: Sequence[Figure], added_plots: Sequence[Plot]) -> str:
-    """Return the dashboard as JSON. The added figures follow those of the core, and the added plots come first."""
+    """Return the dashboard as JSON. `added_figures` follow the core's figures, and `added_plots` precede its plots."""
     figures = [_figure(each) for each in (*_FIGURES, *added_figures)]
     plots = [_plot(each) for each in (*added_plots, *_PLOTS)]
     for n, panel in enumerate(figures):

@@ -9,8 +9,8 @@ from raftcluster.status import NodeStatus
 def obstacle(status: NodeStatus) -> str:
     """Return why this node is not ready, or an empty string. The text is public, so it contains no names.
 
-    A ready node must be fit, like a node whose health is OK. The other reasons are not faults, but they mean that
-    checks should go elsewhere.
+    A node that is unfit (see `unfit_reason`) is not ready. The other reasons, such as being an arbiter, are not faults,
+    but they also mean that checks should go to another node.
     """
     if reason := unfit_reason(status):
         return reason
