@@ -128,7 +128,7 @@ class Service(CoreService[Node]):
             extensions = [*extensions, MarkAlarm(self._mark.failure)]
         node = self._open(extensions=extensions)
         if self._roster is not None and self._roster.mail != node.has_mail:
-            _warn_of_other_kind(node)
+            _warn_about_mail_mismatch(node)
         if node.has_mail:
             from raftcluster.mail.policy.extension import PolicyExtension, PolicySettings
 
@@ -146,7 +146,7 @@ class Service(CoreService[Node]):
         return server.postfix_line() if server else None
 
 
-def _warn_of_other_kind(node: Node) -> None:
+def _warn_about_mail_mismatch(node: Node) -> None:
     """Warn that the roster and the cluster disagree about mail.
 
     The mismatch is harmless unless all hosts lose their data and found a new cluster.

@@ -57,7 +57,7 @@ from raftcluster.verification.verifier import Verifier
 T = TypeVar("T")
 
 
-class NodeApi(Closing):
+class CoreNodeApi(Closing):
     """The API of a running node. The subclass `CoreNode` builds the components that are declared here."""
 
     facts: dict[str, Any]

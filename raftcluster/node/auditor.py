@@ -86,7 +86,7 @@ class Auditor(Background):
         # Time of the last event for each (code, address) of a refused join, oldest first.
         self._refused: dict[tuple[str, str], float] = {}
         # Guards `_refused`, because each joining host is served by its own thread.
-        self._refusing = threading.Lock()
+        self._refused_lock = threading.Lock()
         # The last recorded leader and term, or None after the loss of the leader was recorded.
         self._leader: tuple[str | None, int] | None = None
         self._leaderless_since = float("inf")
@@ -111,14 +111,14 @@ class Auditor(Background):
         """Start the thread. Call this once the tick thread is running, and before anything can make a change."""
         for attempt in range(1, START_ATTEMPTS + 1):
             try:
-                self._note_beginning()
+                self._store_baseline()
                 break
             except (RaftclusterError, OSError) as error:
                 if attempt == START_ATTEMPTS:  # The first step then sets the baseline, as on a joining node.
                     log.warning("this node's events may lack the first changes: %s; see `raftcluster audit`", error)
         super().start()
 
-    def _note_beginning(self) -> None:
+    def _store_baseline(self) -> None:
         """Store the baseline for a new node's events, so that they include its very first changes.
 
         A joining node has no tables yet. Its first step sets the baseline, and the existing members record its first
@@ -128,7 +128,7 @@ class Auditor(Background):
             self._compare()
         genesis = self._directory.path / GENESIS
         if self._last is None and exists(genesis):
-            self._keep(ObservedCluster.at_genesis(read_file(genesis)))
+            self._save(ObservedCluster.at_genesis(read_file(genesis)))
         if self._last is not None:
             self._feed.begin()
 
@@ -155,7 +155,7 @@ class Auditor(Background):
         """
         key = (code, address)
         now = time.monotonic()
-        with self._refusing:
+        with self._refused_lock:
             if now - self._refused.get(key, -REFUSAL_LOG_SECONDS) < REFUSAL_LOG_SECONDS:
                 return
             self._refused.pop(key, None)
@@ -233,9 +233,9 @@ class Auditor(Background):
         if self._last is not None:
             for name, fields in changes(self._last, seen):
                 self._recorder.note(name, **fields)
-        self._keep(seen)
+        self._save(seen)
 
-    def _keep(self, seen: ObservedCluster) -> None:
+    def _save(self, seen: ObservedCluster) -> None:
         self._last = seen
         keep_progress(self._directory, FILE, asdict(seen))
 

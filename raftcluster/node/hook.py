@@ -67,13 +67,13 @@ class Hook:
         if self._is_late:
             self.retry()
             return None
-        running = self._begin(lambda: self._run(call))
+        running = self._start_thread(lambda: self._run(call))
         if running is not None:
             wait([running], HOOK_SECONDS)
             if has_result(running):
                 return running.result()
         self._unawaited = running
-        self._note_lateness()
+        self._record_timeout()
         return None
 
     def retry(self) -> None:
@@ -84,13 +84,13 @@ class Hook:
                 self._run(self._last_call)
 
         if self.trouble and (self._unawaited is None or self._unawaited.done()):
-            self._unawaited = self._begin(repeat)
+            self._unawaited = self._start_thread(repeat)
 
     def close(self) -> None:
         """Stop logging faults, since a call in progress may fail merely because the node is closing."""
         self._is_closed = True
 
-    def _begin(self, work: Callable[[], Any]) -> Future[Any] | None:
+    def _start_thread(self, work: Callable[[], Any]) -> Future[Any] | None:
         """Start `work` on a new thread. Return None if no thread can be started; the hook then counts as late."""
 
         def run() -> Any:
@@ -110,31 +110,31 @@ class Hook:
         except Unavailable as error:  # Keep the previous result.
             if self._is_built_in:
                 raise
-            self._note(f"raises {type(error).__name__} in {self._name}, which may read only locally", error)
+            self._record_fault(f"raises {type(error).__name__} in {self._name}, which may read only locally", error)
             return None
         except WrongAnswerError as error:
             self.answer = None
-            self._note(f"returns {error} from {self._name}")
+            self._record_fault(f"returns {error} from {self._name}")
             return None
         except BaseException as error:
             if self._is_built_in and not isinstance(error, Exception):
                 raise  # This is the caller's own thread, so it may be a KeyboardInterrupt.
             self.answer = None
-            self._note(f"raises {type(error).__name__} in {self._name}", error)
+            self._record_fault(f"raises {type(error).__name__} in {self._name}", error)
             return None
         self.answer = answer
         if self._is_built_in or time.monotonic() - began < HOOK_SECONDS:
             self._is_late = False
             self.trouble = ""
         else:
-            self._note_lateness()
+            self._record_timeout()
         return answer
 
-    def _note_lateness(self) -> None:
+    def _record_timeout(self) -> None:
         self._is_late = True
-        self._note(f"takes more than {HOOK_SECONDS:g} s in {self._name}, which must not wait")
+        self._record_fault(f"takes more than {HOOK_SECONDS:g} s in {self._name}, which must not wait")
 
-    def _note(self, fault: str, error: BaseException | None = None) -> None:
+    def _record_fault(self, fault: str, error: BaseException | None = None) -> None:
         trouble = f"the extension {self._extension} {fault}"
         if trouble != self.trouble and not self._is_closed:
             log.error("%s", trouble, exc_info=error)

@@ -20,7 +20,7 @@ from raftcluster.extension import CheckCounts, Histogram, Metric
 
 _CODE: Final = re.compile(r"[a-z][a-z0-9_-]{0,62}")
 _METRIC_NAME: Final = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
-_LABELS_OF_THE_NODE: Final = frozenset(["cluster", "node"])
+_RESERVED_LABELS: Final = frozenset(["cluster", "node"])
 
 
 class WrongAnswerError(Exception):
@@ -110,7 +110,7 @@ def _is_histogram(histogram: Histogram) -> bool:
 def _is_metric(metric: Metric) -> bool:
     if isinstance(metric.labels, str) or not all(map(_METRIC_NAME.fullmatch, metric.labels)):
         return False
-    if _LABELS_OF_THE_NODE.intersection(metric.labels):
+    if _RESERVED_LABELS.intersection(metric.labels):
         return False
     series: Mapping[Any, object] = metric.values if isinstance(metric.values, Mapping) else {(): metric.values}
     for key, number in series.items():

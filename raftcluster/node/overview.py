@@ -45,7 +45,7 @@ class Overview:
         self._extensions = extensions
         self._lock = threading.Lock()
         # The last request to each member. A member is not asked again while its answer is pending.
-        self._questions: dict[str, Future[_Answer | None]] = {}
+        self._requests: dict[str, Future[_Answer | None]] = {}
         self._is_started = False
 
     def start(self) -> None:
@@ -106,10 +106,10 @@ class Overview:
     def _collect(self, peers: list[str], seconds: float) -> dict[str, _Answer]:
         """Query `peers` concurrently, and return the answers that arrive within `seconds`."""
         with self._lock:
-            questions = {peer: each for peer, each in self._questions.items() if peer in peers and not each.done()}
+            questions = {peer: each for peer, each in self._requests.items() if peer in peers and not each.done()}
             unasked = [peer for peer in peers if peer not in questions]
             questions |= fan_out.start_questions("raftcluster-overview", self._ask, unasked)
-            self._questions = questions
+            self._requests = questions
         answers = dict(fan_out.answers_within(questions, seconds))
         return {peer: answer for peer in peers if (answer := answers.get(peer))}
 

@@ -47,7 +47,7 @@ class OwnVote:
         """
         while not is_stopped() and self._runtime.failure is None:
             with suppress(RaftclusterError):  # The tick thread is busy, or has just stopped.
-                if not self._runtime.call(self._is_awaited):
+                if not self._runtime.call(self._is_waiting_for_vote):
                     return
             if time.monotonic() >= end:
                 name = self._runtime.name
@@ -55,7 +55,7 @@ class OwnVote:
                 return
             time.sleep(LOOK_SECONDS)
 
-    def _is_awaited(self, replica: Replica) -> bool:
+    def _is_waiting_for_vote(self, replica: Replica) -> bool:
         """Return True if this node is still waiting for its vote. A newly joined node has no member row yet."""
         member = ClusterTables(replica.applier.tables("cluster")).member(replica.me)
         return member is None or member.role == "learner" or self._stop.is_away()

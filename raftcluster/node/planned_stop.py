@@ -71,44 +71,44 @@ class PlannedStop:
         self._can_send = can_send
         self._disabled = disabled
         # The last request of each linked peer: `stopping` or `back`.
-        self._wishes: dict[str, str] = {}
+        self._requests: dict[str, str] = {}
         # The latest time at which this node stops. None until `begin`.
         self._deadline: float | None = None
         self._on_done: Callable[[StopOutcome], None] | None = None
         self._is_confirmed = False
-        self._look_at = 0.0
+        self._next_step_at = 0.0
 
     def begin(self, on_done: Callable[[StopOutcome], None]) -> None:
         """Start giving up this node's vote. A later `step` calls `on_done` once, when the node may stop."""
         self._deadline = self._replica.ports.now() + GIVE_UP_SECONDS
         self._on_done = on_done
-        self._look_at = 0.0
+        self._next_step_at = 0.0
 
     def on_message(self, peer: str, message: Message) -> None:
         """Record a peer's request, or the leader's confirmation of this node's request."""
         if message["step"] == "confirmed":
             self._is_confirmed = self._deadline is not None
         else:
-            self._wishes[peer] = message["step"]
+            self._requests[peer] = message["step"]
 
     def on_link_down(self, peer: str) -> None:
         """Forget the peer's request, because its next link may belong to a new process."""
-        self._wishes.pop(peer, None)
+        self._requests.pop(peer, None)
 
     def step(self) -> None:
         """Advance the protocol. The dispatcher calls this after each step of the replica."""
         replica = self._replica
         now = replica.ports.now()
-        if now < self._look_at:
+        if now < self._next_step_at:
             return
-        self._look_at = now + LOOK_SECONDS
+        self._next_step_at = now + LOOK_SECONDS
         if replica.engine.is_leader:
             self._lead()
         if self._deadline is not None:
-            self._tell_voters("stopping")
-            self._go_on_stopping(is_late=now >= self._deadline and self._is_on("deadline"))
+            self._send_to_voters("stopping")
+            self._continue_stopping(is_late=now >= self._deadline and self._is_on("deadline"))
         elif self.is_away():
-            self._tell_voters("back")
+            self._send_to_voters("back")
 
     def is_away(self) -> bool:
         """Return True if this node has given up its vote and is due to get it back."""
@@ -129,13 +129,13 @@ class PlannedStop:
             return False
         return tables.removing() != node_id or not self._is_on("not_leaving")
 
-    def _tell_voters(self, step: str) -> None:
+    def _send_to_voters(self, step: str) -> None:
         """Send `step` to all linked voters, since any of them may become the next leader."""
         replica = self._replica
         for peer in sorted(replica.journal.voters() & replica.guard.linked):
-            self._tell(peer, step)
+            self._send(peer, step)
 
-    def _tell(self, peer: str, step: str) -> None:
+    def _send(self, peer: str, step: str) -> None:
         if self._can_send(peer):
             self._replica.ports.send(peer, {"type": MESSAGE, "step": step})
 
@@ -150,15 +150,15 @@ class PlannedStop:
             return
         for peer in sorted(replica.guard.linked):
             if peer in voters:
-                if self._wishes.get(peer) == "stopping" and self._can_take_vote(voters):
+                if self._requests.get(peer) == "stopping" and self._can_take_vote(voters):
                     replica.change_voters(VoterChange("rem", peer), lambda is_applied: None)
                     return
             elif self._is_waiting_for_vote(peer):
                 if self._is_on("give_back") and replica.has_caught_up(peer):
                     replica.change_voters(VoterChange("add", peer), lambda is_applied: None)
                     return
-            elif self._wishes.get(peer) == "stopping":
-                self._tell(peer, "confirmed")
+            elif self._requests.get(peer) == "stopping":
+                self._send(peer, "confirmed")
 
     def _can_take_vote(self, voters: frozenset[str]) -> bool:
         if len(voters) != 2 and self._is_on("only_two"):
@@ -170,12 +170,12 @@ class PlannedStop:
 
         The peer must have asked for it, unless it was downgraded to a release that cannot ask.
         """
-        has_asked = self._wishes.get(peer) == "back" or not self._can_send(peer) or not self._is_on("on_request")
+        has_asked = self._requests.get(peer) == "back" or not self._can_send(peer) or not self._is_on("on_request")
         return has_asked and self._should_vote(peer)
 
     # The stopping node's side.
 
-    def _go_on_stopping(self, *, is_late: bool) -> None:
+    def _continue_stopping(self, *, is_late: bool) -> None:
         replica = self._replica
         on_done = self._on_done
         if on_done is None:
@@ -186,7 +186,7 @@ class PlannedStop:
             on_done(outcome)
         elif replica.engine.is_leader and not replica.leadership.is_transferring and self._is_on("hand_over"):
             # If both nodes stop concurrently, the leader stays the leader and removes the other's vote.
-            if all(self._wishes.get(peer) != "stopping" for peer in replica.engine.others):
+            if all(self._requests.get(peer) != "stopping" for peer in replica.engine.others):
                 replica.leadership.transfer()
 
     def _outcome(self, *, is_late: bool) -> StopOutcome | None:
@@ -209,17 +209,17 @@ class PlannedStop:
             if is_late or not self._is_returning(partner):
                 text = f"this node stops with the only vote: {partner.name} can decide nothing until it runs again"
                 return StopOutcome(is_given_up=False, text=text)
-        obstacle = self._obstacle(partner, is_late=is_late)
-        if obstacle is None:
+        reason = self._reason_to_give_up(partner, is_late=is_late)
+        if reason is None:
             return None
         state = "with its vote" if replica.me in voters else "without a vote"
-        return StopOutcome(is_given_up=False, text=f"this node stops {state}, because {obstacle}")
+        return StopOutcome(is_given_up=False, text=f"this node stops {state}, because {reason}")
 
     def _is_returning(self, partner: Member) -> bool:
         is_linked = partner.node_id in self._replica.guard.linked
-        return is_linked and self._wishes.get(partner.node_id) != "stopping" and self._is_on("await_return")
+        return is_linked and self._requests.get(partner.node_id) != "stopping" and self._is_on("await_return")
 
-    def _obstacle(self, partner: Member, *, is_late: bool) -> str | None:
+    def _reason_to_give_up(self, partner: Member, *, is_late: bool) -> str | None:
         """Return the reason to stop waiting for the other voter, or None if there is none."""
         if partner.node_id not in self._replica.guard.linked:
             return f"it has no link to {partner.name}"

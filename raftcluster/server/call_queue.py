@@ -44,7 +44,7 @@ class CallQueue:
     def __init__(self, places: int, what: str) -> None:
         """Create an empty queue. `what` describes its calls in error messages."""
         self.running = 0
-        self._places = places
+        self._slots = places
         self._what = what
         self._loop = asyncio.get_running_loop()
         # Each connection's queued calls, by call number. The first connection is served next.
@@ -54,7 +54,7 @@ class CallQueue:
     def add(self, connection: ClientConnection, message: CallRequest, begin: Begin, seconds: float) -> None:
         """Start a call, or queue it for up to `seconds`. If it cannot be started, answer it with `Unavailable`."""
         size = connection.request_bytes + CALL_BYTES
-        if self.running < self._places and connection not in self._waiting:
+        if self.running < self._slots and connection not in self._waiting:
             self._begin(connection, message, begin, 0.0)
         elif self._bytes + size > QUEUE_BYTES:
             _refuse(connection, message, f"{QUEUE_BYTES // limits.MIB} MiB of {self._what} wait at the node already")
@@ -83,7 +83,7 @@ class CallQueue:
 
     def advance(self) -> None:
         """Start waiting calls while there are free slots."""
-        while self._waiting and self.running < self._places:
+        while self._waiting and self.running < self._slots:
             connection = next((each for each in self._waiting if not each.unsent), None)
             if connection is None:
                 return
@@ -97,7 +97,7 @@ class CallQueue:
 
     def close(self) -> None:
         """Stop starting calls."""
-        self._places = 0
+        self._slots = 0
 
     def _begin(self, connection: ClientConnection, message: CallRequest, begin: Begin, waited: float) -> None:
         try:
@@ -109,7 +109,7 @@ class CallQueue:
 
     def _time_out(self, connection: ClientConnection, message: CallRequest) -> None:
         self.withdraw(connection, message.number)
-        _refuse(connection, message, f"the node runs {self._places} {self._what} at once, and had no place in time")
+        _refuse(connection, message, f"the node runs {self._slots} {self._what} at once, and had no place in time")
 
 
 def _refuse(connection: ClientConnection, message: CallRequest, reason: str) -> None:

@@ -36,17 +36,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.calls.call import Call, Shortcut
 from raftcluster.calls.mail_calls import mail_feature_of
-from raftcluster.calls.protocol import (
-    END,
-    ERROR,
-    ITEM,
-    VALUE,
-    VERSION,
-    CallRequest,
-    describe,
-    plain,
-    split_id,
-)
+from raftcluster.calls.protocol import END, ERROR, ITEM, VALUE, VERSION, CallRequest, describe, plain, split_id
 from raftcluster.calls.releases import MINOR
 from raftcluster.calls.socket_path import lasting_path
 from raftcluster.calls.without_mail import without_mail
@@ -66,12 +56,7 @@ from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.former_names import load
 from raftcluster.internal.retries.request_ids import check_request_id, ids_within, run_repetition
-from raftcluster.internal.waiting.aio import (
-    LoopThread,
-    Mailbox,
-    repeat,
-    watch_loop,
-)
+from raftcluster.internal.waiting.aio import LoopThread, Mailbox, repeat, watch_loop
 from raftcluster.server import admin, api, large_frames, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
@@ -196,7 +181,7 @@ class CallServer:
         # The event loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop_rows = 0
-        self._further_query = asyncio.Lock()
+        self._excess_query_lock = asyncio.Lock()
         self._last_result = object()
         # The last result of a shortcut is cached in packed form, since many consecutive calls may return the same
         # object.
@@ -249,7 +234,7 @@ class CallServer:
         if self._thread is not None and self._thread.is_running():
             thread = self._thread
             self._thread = None
-            thread.run(self._shut())
+            thread.run(self._shut_down())
             thread.close()
             for pool in (self._threads, self._facts_thread, self._frames_thread):
                 pool.shutdown(cancel_futures=True)
@@ -330,13 +315,13 @@ class CallServer:
 
     def _decode(self, body: bytes) -> Future[LargeFrame | RefusedCall]:
         try:
-            return self._frames_thread.submit(large_frames.decode, body, self._takes_any_size)
+            return self._frames_thread.submit(large_frames.decode, body, self._is_exempt_from_limit)
         except RuntimeError:  # No thread can be started.
             decoded: Future[LargeFrame | RefusedCall] = Future()
-            decoded.set_result(large_frames.decode(body, self._takes_any_size))
+            decoded.set_result(large_frames.decode(body, self._is_exempt_from_limit))
             return decoded
 
-    def _takes_any_size(self, name: str) -> bool:
+    def _is_exempt_from_limit(self, name: str) -> bool:
         """Return True if the call `name` is exempt from the limit on containers in a frame. Thread-safe.
 
         The exempt calls are those of the application's extensions, and config transactions, whose conditions have no
@@ -415,10 +400,10 @@ class CallServer:
         try:
             shortcut.submit(owner, message.arguments, partial(self._mailbox.put, connection, message.number, shortcut))
         except Exception as error:
-            self._note_failed_shortcut(error)
+            self._record_shortcut_failure(error)
             raise
 
-    def _note_failed_shortcut(self, error: Exception) -> None:
+    def _record_shortcut_failure(self, error: Exception) -> None:
         """Count an error as a failure of the server's job, unless it only means that the request was invalid."""
         if isinstance(error, Rejected) and not isinstance(error, Refusal):
             return
@@ -445,14 +430,14 @@ class CallServer:
             if result.key is not None:
                 self._cache.put(result.key, result.value)
         elif error is not None:
-            self._note_failed_shortcut(error)
+            self._record_shortcut_failure(error)
             connection.send(number, ERROR, describe(error))
         else:
             if result is not self._last_result:
                 try:
                     self._last_packed = pack(shortcut.to_value(result))
-                except Exception as defect:
-                    self._note_failed_shortcut(defect)
+                except Exception as failure:
+                    self._record_shortcut_failure(failure)
                     raise
                 self._last_result = result
                 self._job.note_success()
@@ -502,9 +487,9 @@ class CallServer:
         except RaftclusterError:
             raise
         except BaseException as error:  # The call's slot must be released even if an extension calls `sys.exit`.
-            raise self._defect(name, error) from error
+            raise self._internal_error(name, error) from error
 
-    def _defect(self, name: str, error: BaseException) -> RaftclusterError:
+    def _internal_error(self, name: str, error: BaseException) -> RaftclusterError:
         """Log an unexpected exception of the call `name`, and return the error for the client."""
         self._log.error("call %s failed", name, exc_info=error)
         return RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more")
@@ -515,7 +500,7 @@ class CallServer:
         if self._loop_rows + rows > LOOP_ROWS:
             if arguments.get("consistency", "local") != "local":
                 await work(reads=[])  # Wait for the quorum concurrently. After that, a local read is current enough.
-            async with self._further_query:
+            async with self._excess_query_lock:
                 return await work(consistency="local")
         self._loop_rows += rows
         try:
@@ -555,7 +540,7 @@ class CallServer:
             except RaftclusterError as error:
                 connection.send(message.number, ERROR, describe(error))
             except Exception as error:  # noqa: BLE001 - It is logged.
-                connection.send(message.number, ERROR, describe(self._defect(message.method, error)))
+                connection.send(message.number, ERROR, describe(self._internal_error(message.method, error)))
 
         task = self._loop.create_task(run())
         self._tasks.add(task)
@@ -623,7 +608,7 @@ class CallServer:
         self._file = SocketFile(
             self._socket_path,
             BACKLOG,
-            partial(self._set_rights, group),
+            partial(self._set_permissions, group),
             self._supervision.jobs,
             keeps_folder=self._is_in_data_directory,
         )
@@ -633,7 +618,7 @@ class CallServer:
         self._file_watch = loop.create_task(repeat(self._name, self._keep_listening, SWEEP_SECONDS))
         self._loop_watch = loop.create_task(watch_loop(self._job))
 
-    def _set_rights(self, group: int | None, path: str) -> None:
+    def _set_permissions(self, group: int | None, path: str) -> None:
         try:
             if group is not None:
                 os.chown(path, -1, group)
@@ -674,7 +659,7 @@ class CallServer:
             for connection in list(self._connections):
                 connection.send(0, ITEM, about)
 
-    async def _shut(self) -> None:
+    async def _shut_down(self) -> None:
         self._sweeper.cancel()
         self._file_watch.cancel()
         self._loop_watch.cancel()

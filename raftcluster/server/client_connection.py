@@ -179,7 +179,7 @@ class ClientConnection:
         # When the connection or the current frame started, or when the client stopped reading.
         self._since = time.monotonic()
         # From this time on, the next call with a request id is sent BEGUN. Only clients since 0.6 understand it.
-        self._tell_index_at = math.inf
+        self._next_begun_at = math.inf
         # Whether the client is from the earliest build of 0.1; see `control_protocol_0_1`.
         self._is_0_1 = False
         # Number of items that a 0.1 client has not read. Such a client does not send MORE.
@@ -348,18 +348,18 @@ class ClientConnection:
         elif message.method == HELLO and type(message.arguments) is int:  # An extension's call may have that name.
             self._answer_bytes = max(self._answer_bytes, limits.FRAME_BYTES)
             if message.arguments >= MINOR_0_6:
-                self._tell_index_at = self._since
+                self._next_begun_at = self._since
         elif message.number in self._pending:
             raise FrameError("a number is used twice", subject="frame")
         else:
             self._pending.add(message.number)
-            if message.id is not None and self._since >= self._tell_index_at:
-                self._tell_index(message.number)
+            if message.id is not None and self._since >= self._next_begun_at:
+                self._send_begun(message.number)
             self._server.asked(self, message)
 
-    def _tell_index(self, number: int) -> None:
+    def _send_begun(self, number: int) -> None:
         """Send BEGUN immediately, so that the worker has it even if this process dies while executing the call."""
-        self._tell_index_at = self._since + BEGUN_SECONDS
+        self._next_begun_at = self._since + BEGUN_SECONDS
         self._write(frame_of_one(packed_answer(number, BEGUN, self._traffic.applied_index())))
 
     def _pause(self, pause: bool) -> None:

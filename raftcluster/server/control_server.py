@@ -10,14 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from raftcluster.calls.call import Right
-from raftcluster.calls.protocol import (
-    CallRequest,
-)
+from raftcluster.calls.protocol import CallRequest
 from raftcluster.codec import Value
-from raftcluster.errors import (
-    MissingPrivilege,
-    NotRunning,
-)
+from raftcluster.errors import MissingPrivilege, NotRunning
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.server import access, admin

@@ -10,21 +10,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from raftcluster.calls.items import Items
-from raftcluster.calls.protocol import (
-    END,
-    ERROR,
-    ITEM,
-    describe,
-    plain,
-)
+from raftcluster.calls.protocol import END, ERROR, ITEM, describe, plain
 from raftcluster.codec import Value
-from raftcluster.errors import (
-    RaftclusterError,
-)
+from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.waiting.aio import (
-    AsyncIteration,
-)
+from raftcluster.internal.waiting.aio import AsyncIteration
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.config_cache import CacheKey
 
@@ -61,7 +51,7 @@ class ThreadStream:
         self._send = send
         self._window = threading.Semaphore(limits.WORKER_WINDOW)
         self._unread = 0
-        self._is_cancelled = False
+        self._is_canceled = False
         self._items: Any = None
         self._lock = threading.Lock()
 
@@ -71,7 +61,7 @@ class ThreadStream:
             count = min(count, self._unread)
             self._unread -= count
             if count == 0:
-                self._is_cancelled = True
+                self._is_canceled = True
                 if self._items is not None:
                     self._items.close()
         self._window.release(count or 1)
@@ -86,7 +76,7 @@ class ThreadStream:
                 self._items = items
             while True:
                 self._window.acquire()
-                if self._is_cancelled:
+                if self._is_canceled:
                     items.close()
                 item = self._call(lambda: plain(next(items, None)))
                 if item is None:
@@ -106,14 +96,14 @@ class LoopStream:
         self._items = items
         self._send = send
         self._unread = 0
-        self._has_room = asyncio.Event()
+        self._window_open = asyncio.Event()
 
     def on_read(self, count: int) -> None:
         """Record that the client has read `count` items; 0 cancels the stream."""
         self._unread = max(0, self._unread - count)
         if count == 0:
             self._items.close()
-        self._has_room.set()
+        self._window_open.set()
 
     async def run(self) -> None:
         """Send the items until the stream ends."""
@@ -121,6 +111,6 @@ class LoopStream:
             self._unread += 1
             self._send(ITEM, plain(item))
             if self._unread >= limits.WORKER_WINDOW:
-                self._has_room.clear()
-                await self._has_room.wait()
+                self._window_open.clear()
+                await self._window_open.wait()
         self._send(END, None)

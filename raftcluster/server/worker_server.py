@@ -8,11 +8,7 @@ from typing import Any, Final
 
 from raftcluster.calls.call import Call
 from raftcluster.codec import Value
-from raftcluster.errors import (
-    MissingPrivilege,
-    RaftclusterError,
-    Unavailable,
-)
+from raftcluster.errors import MissingPrivilege, RaftclusterError, Unavailable
 from raftcluster.internal.host import Consistency
 from raftcluster.leases import machine as lease
 from raftcluster.server import api, open_files
@@ -60,7 +56,7 @@ class WorkerServer(CallServer):
     def refusal(self, connection: ClientConnection) -> RaftclusterError | None:
         """Return the reason to refuse the client, or None. This also refuses users who are not in `users`."""
         if self._users is None or connection.user in self._users:
-            return self._lack_of_room(connection)
+            return self._check_capacity(connection)
         text = f"user {connection.user} may not ask this node"
         self.trouble("refused", text)
         return MissingPrivilege(text, subject=self.path, remedy="have the node's process allow this user")
@@ -69,24 +65,26 @@ class WorkerServer(CallServer):
         """Return the client's user id."""
         return f"uid {connection.user}"
 
-    def _lack_of_room(self, connection: ClientConnection) -> Unavailable | None:
+    def _check_capacity(self, connection: ClientConnection) -> Unavailable | None:
         """Return the error for a connection that exceeds the limit, or None if there is capacity for it."""
         count = len(self._connections)
         if count <= self.connections:
             return None
         text = f"more than {count - 1} connections of workers; the newest is refused"
         if self.connections != WORKER_CONNECTIONS:  # The application has set its own limit.
-            return self._alarmed(text, "close some workers, or raise WorkerServer.connections")
+            return self._report_refusal(text, "close some workers, or raise WorkerServer.connections")
         if not open_files.has_room(count, connection.descriptor):
             open_files.raise_file_limit()  # Leave the application's file limit alone until more is needed.
         if open_files.has_room(count, connection.descriptor):
             return None
-        return self._alarmed(f"{text}, because the node may open only {open_files.file_limit()} files", _MORE_FILES)
+        return self._report_refusal(
+            f"{text}, because the node may open only {open_files.file_limit()} files", _MORE_FILES
+        )
 
     def _on_failed_accept(self, text: str) -> None:
-        self._alarmed(text, _MORE_FILES)
+        self._report_refusal(text, _MORE_FILES)
 
-    def _alarmed(self, text: str, remedy: str) -> Unavailable:
+    def _report_refusal(self, text: str, remedy: str) -> Unavailable:
         """Raise the alarm about a refused worker, and return the error for that worker."""
         error = Unavailable(text, subject=self.path, remedy=remedy)
         self.trouble("refused", str(error))

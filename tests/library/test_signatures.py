@@ -10,7 +10,7 @@ import raftcluster
 from raftcluster.assembly.node import Node, NodeSettings
 from raftcluster.mail.files.api import SharedFiles
 from raftcluster.mail.maillog.api import MailLog
-from raftcluster.node.api import NodeApi
+from raftcluster.node.api import CoreNodeApi
 from raftcluster.node.node import CoreNode
 from raftcluster.server.service import CoreService
 from raftcluster.server.worker import CoreWorker
@@ -20,7 +20,7 @@ def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
     """Yield each parameter of the package's functions and classes and of a node's APIs, with its function's name."""
     internals = ("_", "mesh", "directory", "extensions", "own_vote", "supervision", "teardown")
     apis = [kind for name, kind in get_type_hints(CoreNode).items() if not name.startswith(internals)]
-    apis += [NodeApi, CoreNode, CoreService, CoreWorker, MailLog, SharedFiles]
+    apis += [CoreNodeApi, CoreNode, CoreService, CoreWorker, MailLog, SharedFiles]
     for owner in {*(getattr(raftcluster, name) for name in raftcluster.__all__), *apis}:
         members = vars(owner) if inspect.isclass(owner) else ()
         for each in [owner, *(getattr(owner, name) for name in members if name == "__init__" or name[0] != "_")]:

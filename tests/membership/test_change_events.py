@@ -438,7 +438,7 @@ def test_two_unauthenticated_peers_at_once_both_receive_their_refusal(told: Told
             if not others:
                 others.append(threading.Thread(target=auditor.on_refused, args=("rate", "192.0.2.9", "too many")))
                 others[0].start()
-                eventually(lambda: not others[0].is_alive() or auditor._refusing.locked())
+                eventually(lambda: not others[0].is_alive() or auditor._refused_lock.locked())
             super().__delitem__(key)
 
     auditor._refused = Contended({("rate", str(number)): float("inf") for number in range(REFUSED_HOSTS)})

@@ -183,7 +183,7 @@ def test_beside_an_older_version_a_node_keeps_its_vote_and_says_why(
 ) -> None:
     stop(two, 1)
     monkeypatch.setattr(messages, "ADDED", tuple(each for each in messages.ADDED if each != planned_stop.MESSAGE))
-    monkeypatch.setattr(planned_stop.PlannedStop, "_tell", lambda *_: None)
+    monkeypatch.setattr(planned_stop.PlannedStop, "_send", lambda *_: None)
     older = two.start(1)
     assert voters(older) == 2
     with caplog.at_level(logging.WARNING):

@@ -43,7 +43,7 @@ class BusyThreads(Background):
         return self._finding if time.monotonic() - self._found_at < REMEMBERED_SECONDS else ""
 
     def _step(self) -> float:
-        if self._is_program_busy() and (wait := _wait_for_turn()) >= LONG_WAIT_SECONDS:
+        if self._is_application_busy() and (wait := _measure_gil_wait()) >= LONG_WAIT_SECONDS:
             self._finding = (
                 f"busy threads of the program make its node wait {1000 * wait:.0f} ms for Python's interpreter lock at "
                 "each step: run the node in a process of its own, and call it through a Worker"
@@ -52,7 +52,7 @@ class BusyThreads(Background):
             self._warnings.warning(self._finding)
         return LOOK_SECONDS
 
-    def _is_program_busy(self) -> bool:
+    def _is_application_busy(self) -> bool:
         """Return True if several application threads together used most of the process's CPU time.
 
         The CPU time is measured since the previous call.
@@ -78,7 +78,7 @@ def _seconds_of_other_threads() -> dict[int, float]:
     return seconds
 
 
-def _wait_for_turn() -> float:
+def _measure_gil_wait() -> float:
     began = time.monotonic()
     for _ in range(PROBES):
         time.sleep(0.0001)

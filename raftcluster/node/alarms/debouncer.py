@@ -53,4 +53,4 @@ class Debouncer:
 
 def to_line(text: str) -> str:
     """Return the text as one printable line that is short enough for a message."""
-    return "".join(sign if sign.isprintable() else " " for sign in text[: limits.ALARM_TEXT_LENGTH])
+    return "".join(char if char.isprintable() else " " for char in text[: limits.ALARM_TEXT_LENGTH])

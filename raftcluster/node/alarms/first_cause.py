@@ -22,7 +22,7 @@ def first_step(
     """
     if situation.obstacle is not None:  # Even if all links are up, it blocks new connections, e.g. for held mail.
         return situation.obstacle
-    if step := _alarmed_obstacle(situation, alarms) or next_step(situation):
+    if step := _connectivity_step(situation, alarms) or next_step(situation):
         return step
     if any(each.code == "clock" for each in alarms):  # A wrong clock also makes certificate dates look wrong.
         alarms = [each for each in alarms if not each.code.startswith("certificate-")]
@@ -47,7 +47,7 @@ def first_step(
     return Step(alarm.code, alarm.text, host, alternatives)
 
 
-def _alarmed_obstacle(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
+def _connectivity_step(situation: Situation, alarms: Sequence[ClusterAlarm]) -> Step | None:
     """Return the next step if a running host has an alarm about blocked connections, or None otherwise."""
     # The alarms of a member that is down stay active, although their cause may be gone.
     running = situation.having(MemberStanding.UP)

@@ -39,7 +39,7 @@ class NodeHealth:
         that it can do its job. If it has not, and no alarm reports that, the result includes the warning `not-ready`.
         An election or a brief restart of another member does not change the level.
         """
-        alarms = sorted(_alarms(status) + _unfitness(status), key=lambda each: each.urgency)
+        alarms = sorted(_alarms(status) + _not_ready_warning(status), key=lambda each: each.urgency)
         members = status["members"]
         linked = sum(row["linked"] for row in members)
         figures = {
@@ -82,13 +82,13 @@ class NodeHealth:
         return LEVELS.index(self.level)
 
     def __str__(self) -> str:
-        summary = "".join(sign if sign.isprintable() and sign != "|" else " " for sign in self.summary)
+        summary = "".join(char if char.isprintable() and char != "|" else " " for char in self.summary)
         data = " ".join(f"{name}={value}" for name, value in self.performance.items())
         line = f"RAFTCLUSTER {self.level.upper()} - {summary}"
         return f"{line} | {data}" if data else line
 
 
-def _unfitness(status: NodeStatus) -> list[ClusterAlarm]:
+def _not_ready_warning(status: NodeStatus) -> list[ClusterAlarm]:
     """Return a list with the `not-ready` warning if the node is unfit but has no alarm for that, or else an empty list.
 
     This warning is neither sent to peers nor announced.

@@ -103,8 +103,8 @@ class AlarmMonitor(Background):
         self._published: deque[AlarmChange] = deque()
         # Start time of the last completed step.
         self._stepped_at = time.monotonic()
-        self._looked_up = -math.inf
-        self._tried_streams = -math.inf
+        self._last_lookup_at = -math.inf
+        self._last_dial_at = -math.inf
         # The latest helper thread for each kind of blocking work.
         self._jobs: dict[str, BackgroundTask] = {}
         dispatcher.handlers["alarms"] = self._on_message
@@ -187,7 +187,7 @@ class AlarmMonitor(Background):
         self._announced += tracker.step(now, sample)
         self._send_reports(now, sample)
         self._record_changes(before, tracker.shown)
-        self._begin_jobs(now, sample)
+        self._start_jobs(now, sample)
         # A longer gap between steps means that the whole process was paused, which should not count against a job.
         self._node_jobs.advance(min(now - self._stepped_at, 2 * STEP_SECONDS), has_outage=tracker.has_outage(sample))
         self._stepped_at = now
@@ -201,36 +201,36 @@ class AlarmMonitor(Background):
             alarm = after[key]
             self._record("alarm-raised", code=alarm.code, subject=alarm.subject, level=alarm.level, text=str(alarm))
 
-    def _begin_jobs(self, now: float, sample: NodeSample) -> None:
+    def _start_jobs(self, now: float, sample: NodeSample) -> None:
         """Start any blocking work that is due: commands, saving, notifications, probes, lookups and dialing."""
         tracker = self._tracker
         if self._command and self._announced:
-            self._begin("command", partial(self._run_commands, self._command))
+            self._start_job("command", partial(self._run_commands, self._command))
 
         ledger = tracker.ledger.to_value()
         if ledger != self._saved:
-            self._begin("save", partial(self._save, ledger))
+            self._start_job("save", partial(self._save, ledger))
 
         # A leader that is too old to support alarms does not publish them, so the announcer does it instead.
         publisher = tracker.report.announcer if sample.leader in sample.older else sample.leader
         unpublished = [each for each in tracker.ledger.changes.values() if not each.is_published]
         if publisher == self._host.id and unpublished:
-            self._begin("publish", partial(self._publish, unpublished))
+            self._start_job("publish", partial(self._publish, unpublished))
 
         for job in self._node_jobs.due_probes():
-            self._begin(f"probe: {job.effect}", job.run_probe)
+            self._start_job(f"probe: {job.effect}", job.run_probe)
 
         is_linked_to_all = sample.addresses.keys() <= {*sample.links, *sample.observers}
-        is_well = is_linked_to_all and not sample.unresolved and sample.lost_address is None
-        interval = LOOKUP_SECONDS if is_well else LOOKUP_AGAIN_SECONDS
-        if now - self._looked_up >= interval:
-            self._looked_up = now
-            self._begin("lookup", self._sampler.look_up)
+        is_healthy = is_linked_to_all and not sample.unresolved and sample.lost_address is None
+        interval = LOOKUP_SECONDS if is_healthy else LOOKUP_AGAIN_SECONDS
+        if now - self._last_lookup_at >= interval:
+            self._last_lookup_at = now
+            self._start_job("lookup", self._sampler.look_up)
 
-        if now - self._tried_streams >= STREAM_AGAIN_SECONDS:
-            self._tried_streams = now
+        if now - self._last_dial_at >= STREAM_AGAIN_SECONDS:
+            self._last_dial_at = now
             for peer in sample.failed_streams:
-                self._begin(f"dial-{peer}", partial(self._sampler.try_stream, peer))
+                self._start_job(f"dial-{peer}", partial(self._sampler.try_stream, peer))
 
     def _send_reports(self, now: float, sample: NodeSample) -> None:
         """Send the alarm report to each linked peer that supports it, if it has changed or a heartbeat is due."""
@@ -246,7 +246,7 @@ class AlarmMonitor(Background):
         if self._dispatcher.can_send(peer, "alarms"):
             self._host.replica.ports.send(peer, message)
 
-    def _begin(self, name: str, work: Callable[[], None]) -> None:
+    def _start_job(self, name: str, work: Callable[[], None]) -> None:
         """Run `work` on a new thread, unless the previous thread with this name is still running."""
         if name not in self._jobs or not self._jobs[name].is_running:
             job = BackgroundTask(f"alarms-{name}", work, close_seconds=0.0)

@@ -27,7 +27,7 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
         if not concerned:
             joined[alarm.key] = alarm
     for code, by_name in by_code.items():
-        warning = _down(by_name) if code == "member-down" else _alike(code, by_name)
+        warning = _down(by_name) if code == "member-down" else _aggregate(code, by_name)
         joined[warning.key] = warning._replace(text=to_line(warning.text))
     return joined
 
@@ -53,7 +53,7 @@ def _down(names: Collection[str]) -> ClusterAlarm:
     return ClusterAlarm("observers-down", "", text, remedy)
 
 
-def _alike(code: str, by_name: dict[str, ClusterAlarm]) -> ClusterAlarm:
+def _aggregate(code: str, by_name: dict[str, ClusterAlarm]) -> ClusterAlarm:
     first, *others = sorted(by_name)
     example = by_name[first]
     # The example comes last, because a text that is too long for a message is truncated.

@@ -33,7 +33,7 @@ from raftcluster.transport.mesh import Mesh
 
 JOINING_SECONDS: Final = 600.0
 """Grace period for the first start of a newly joined node, after which it counts as down."""
-_OF_MEMBERS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
+_MEMBER_REFUSALS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
 """Reasons for a refused link that imply that the other end is a running node of this cluster."""
 
 
@@ -226,7 +226,9 @@ class NodeSampler:
 
     def _refusals(self, standings: Mapping[str, MemberStanding]) -> dict[str, str]:
         """Return the reasons why running members have no link, by member id."""
-        reasons = {peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _OF_MEMBERS}
+        reasons = {
+            peer: str(each) for peer, each in self._mesh.refused_links().items() if each.reason in _MEMBER_REFUSALS
+        }
         if refusal := self._membership.reconciler.refusal:
             reasons |= {peer: str(refusal) for peer, each in standings.items() if each is MemberStanding.OUTSIDE}
         return reasons

@@ -156,12 +156,12 @@ class AlarmTracker:
         """Update the alarms and the report from a new sample. Return the changes that this node has to announce."""
         before = self._now
         self._now = now
-        sample = self._without_own_pause(sample, before)
+        sample = self._discount_own_stall(sample, before)
 
         # Classify the peers by their signs of life.
         peers = sample.names.keys() - {self._me}
         unheard = self._find_unheard(sample, peers, before)
-        self._note_links(sample, before)
+        self._record_links(sample, before)
         # A dead member's link drops before its reports are overdue, so a link after that time shows it is alive.
         slow = {each for each in unheard if self._was_linked(each, self._heard[each] + limits.DOWN_SECONDS)}
         down = unheard - slow
@@ -220,7 +220,7 @@ class AlarmTracker:
         """Return the peers that had a link within roughly the last `DOWN_SECONDS`. Thread-safe."""
         return set(self._linked)
 
-    def _without_own_pause(self, sample: NodeSample, before: float) -> NodeSample:
+    def _discount_own_stall(self, sample: NodeSample, before: float) -> NodeSample:
         """Return the sample with `disk_wait` limited to the time for which this node was actually running.
 
         A process that is paused during a write cannot tell when the disk responded.
@@ -236,7 +236,7 @@ class AlarmTracker:
             return sample
         return replace(sample, disk_wait=min(sample.disk_wait, self._longest_wait))
 
-    def _note_links(self, sample: NodeSample, before: float) -> None:
+    def _record_links(self, sample: NodeSample, before: float) -> None:
         """Record the current links, and expire old links and messages. `before` is the time of the last step."""
         fresh = {each: at for each, at in self._direct.items() if self._now - at < ALARM_STALL_SECONDS}
         self._direct = fresh | dict.fromkeys(sample.older, self._now)
@@ -353,9 +353,9 @@ class AlarmTracker:
         begun = [each for key, each in alarms.items() if key not in raised]
         if self._now - self._started < limits.DOWN_SECONDS:
             begun = []  # The node just started, and its stored alarms may have cleared while it was down.
-        room = limits.ALARMS - len(raised)
+        capacity = limits.ALARMS - len(raised)
         changes = [self.ledger.add(each, is_raised=False) for each in ended]
-        changes += [self.ledger.add(each, is_raised=True) for each in begun[:room]]
+        changes += [self.ledger.add(each, is_raised=True) for each in begun[:capacity]]
         return changes
 
 

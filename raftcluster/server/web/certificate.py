@@ -45,7 +45,7 @@ class WebCertificate:
             names = [node.name, node.facts["advertise"][0], host, "localhost", "127.0.0.1", "::1"]
             key = _read(self._files[1])
             node.directory.write(CERTIFICATE, certificates.self_signed(key, names, limits.WEB_CERTIFICATE_DAYS))
-        self._trouble = ""
+        self._last_error = ""
         self._loaded: object = None
         self._load()
 
@@ -56,11 +56,11 @@ class WebCertificate:
         """
         try:
             self._load()
-            self._trouble = ""
+            self._last_error = ""
         except Refusal as error:
-            if self._trouble != str(error):
+            if self._last_error != str(error):
                 log.warning("%s", error)
-            self._trouble = str(error)
+            self._last_error = str(error)
 
     def _load(self) -> None:
         roots = self._node.mesh.roots()

@@ -61,7 +61,7 @@ def issue(node: CoreNode, name: str, expires: int, author: str) -> dict[str, Val
     value: Value = {"name": name, "expires": expires, "cluster": _cluster(node), "sha256": _digest(token)}
     reason = f"the help desk's link for {name} is issued"
     node.config.set(PREFIX + link_id, value, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
-    _remove_ended(node, author)
+    _remove_invalid(node, author)
     return {"id": link_id, "token": token}
 
 
@@ -91,8 +91,8 @@ def withdraw(node: CoreNode, *, link: str, reason: str = "", author: str = "") -
     if found is None:
         # Do not echo the argument, because it may be the secret link itself.
         raise Rejected("no valid link has this id", subject="link", remedy="raftcluster web links lists the ids")
-    said = f"the help desk's link for {found.name} is withdrawn" + (f": {reason}" if reason else "")
-    node.config.delete(PREFIX + found.id, author=author, reason=said, deadline=LINK_CHANGE_SECONDS)
+    audit_reason = f"the help desk's link for {found.name} is withdrawn" + (f": {reason}" if reason else "")
+    node.config.delete(PREFIX + found.id, author=author, reason=audit_reason, deadline=LINK_CHANGE_SECONDS)
     return _public(found)
 
 
@@ -116,7 +116,7 @@ def _catch_up(node: CoreNode) -> None:
     node.query(CONFIG, lambda tables, _: None, consistency="linearizable", deadline=LINK_CHANGE_SECONDS)
 
 
-def _remove_ended(node: CoreNode, author: str) -> None:
+def _remove_invalid(node: CoreNode, author: str) -> None:
     """Delete the keys of links that are no longer valid. After a failure, the next `issue` retries."""
     try:
         ended = [key for key in node.config.keys(PREFIX) if _read(node, key) is None]

@@ -12,7 +12,7 @@ from raftcluster.codec import Value
 from raftcluster.internal.reporting.panels import Figure, Plot, now
 
 _RULE_INDENT: Final = " " * 6
-_PLACE_OF_RULES: Final = f"{_RULE_INDENT}# The rules of the extensions go here.\n"
+_RULES_PLACEHOLDER: Final = f"{_RULE_INDENT}# The rules of the extensions go here.\n"
 
 _SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
 _GOOD: Final = "green"
@@ -42,7 +42,7 @@ _PLOTS: Final = (
 def rules_with(added: Sequence[str]) -> str:
     """Return the rule file including the `added` rules. Each string in `added` is a YAML list."""
     core = (files("raftcluster.server.web") / "rules.yml").read_text("utf-8")
-    return core.replace(_PLACE_OF_RULES, textwrap.indent("\n".join(added), _RULE_INDENT))
+    return core.replace(_RULES_PLACEHOLDER, textwrap.indent("\n".join(added), _RULE_INDENT))
 
 
 def dashboard_with(added_figures: Sequence[Figure], added_plots: Sequence[Plot]) -> str:
