@@ -92,7 +92,7 @@ class Service(CoreService[Node]):
             raise Refusal(
                 f"a cluster without mail has no {self._needed_features[0]}",
                 subject=self._needed_features[0],
-                remedy="do without it, or form the cluster with mail",
+                remedy="leave it out, or form the cluster with mail",
             )
         self._policy: PolicyExtension | None = None
         self._policy_address = policy

@@ -378,14 +378,16 @@ class CoreNodeApi(Closing):
             return target
         voters = self._runtime.call(lambda replica: replica.journal.voters())
         if target is not None and target not in voters:
-            raise Rejected(f"{node} is no voter", subject=str(node), remedy="wait until it has caught up")
+            raise Rejected(f"{node} is not a voter", subject=str(node), remedy="wait until it has caught up")
         if len(voters) == 1:
             raise Rejected("there is no other voter", subject=self.name, remedy="add a member first")
         administer(self._runtime, ["transfer", target or ""], author, reason)
         if leader := self._leader_view.transfer(before, target, deadline):
             return leader
         raise Unavailable(
-            "leadership did not move in time", subject=str(node or "cluster"), remedy="see status, try again"
+            "leadership did not move in time",
+            subject=str(node or "cluster"),
+            remedy="check `raftcluster status`, and try again",
         )
 
     def status(self) -> NodeStatus:

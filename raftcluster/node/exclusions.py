@@ -29,7 +29,7 @@ from raftcluster.storage.sector_file import SectorFile
 log = logging.getLogger("raftcluster.node")
 
 REASONS: Final = {
-    ROLLED_BACK: "was put back to an earlier state and lacks changes that it had acknowledged",
+    ROLLED_BACK: "was rolled back to an earlier state and lacks changes that it had acknowledged",
     DIVERGED: "has tables that differ from those of the majority",
 }
 """A description of each reason for an exclusion. The reason doubles as the alarm code."""
@@ -97,7 +97,7 @@ class Exclusions(Background):
             elif member in evidence.forked and self._replica.me not in evidence.excluded:
                 texts.setdefault("forked", []).append(
                     f"{name} and this node have committed different changes, "
-                    "because members were put back to an earlier state"
+                    "because members were rolled back to an earlier state"
                 )
         for disagreement in self.table_comparer.undecided:
             remedy = "then stop the node that is wrong, and run raftcluster rejoin there"
@@ -192,4 +192,4 @@ def _sides(found: Disagreement, names: Mapping[str, str]) -> str:
 
 def _cause(name: str, reason: str) -> str:
     description = REASONS.get(reason, f"is excluded ({reason})")
-    return f"{name} {description}; it takes no part in the cluster"
+    return f"{name} {description}; it no longer participates in the cluster"

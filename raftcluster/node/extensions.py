@@ -101,8 +101,8 @@ class Extensions:
         for extension in self._extensions:
             for kind, service in extension.streams().items():
                 if kind in services or kind in handshake.KINDS:
-                    text = f"the extension {extension.name} serves streams of the kind {kind}, which exists already"
-                    raise Rejected(text, subject=kind, remedy=f"begin the kind with {extension.name}")
+                    text = f"the extension {extension.name} serves the stream kind {kind}, which already exists"
+                    raise Rejected(text, subject=kind, remedy=f"prefix the kind with {extension.name}")
                 services[kind] = service
         return services
 
@@ -130,7 +130,7 @@ class Extensions:
         alarms = _merged(self._ask("alarms", hook_answers.alarms, _ALARM_CODES))
         hooks = self._hooks.copy().values() if self._is_running else ()
         if troubles := sorted(filter(None, (hook.trouble for hook in hooks))):
-            alarms["extension"] = f"{'; '.join(troubles)} (correct it in the embedding program; the log has more)"
+            alarms["extension"] = f"{'; '.join(troubles)} (fix it in the application; see the log for details)"
         for hook in hooks:
             hook.retry()
         return alarms
@@ -218,7 +218,7 @@ def _reserve(extensions: Sequence[Extension]) -> ExitStack:
         for extension in extensions:
             if id(extension) in _in_use:
                 text = f"the extension {extension.name} is open in another node"
-                raise Rejected(text, subject=extension.name, remedy="give each node an instance of its own")
+                raise Rejected(text, subject=extension.name, remedy="give each node its own instance")
             for machine in _gated_machines(extension):
                 if id(machine) in _in_use:
                     text = f"the state machine {machine.name} of the extension {extension.name} runs in another node"

@@ -110,7 +110,7 @@ class Hook:
         except Unavailable as error:  # Keep the previous result.
             if self._is_built_in:
                 raise
-            self._record_fault(f"raises {type(error).__name__} in {self._name}, which may read only locally", error)
+            self._record_fault(f"raises {type(error).__name__} in {self._name}, which may only make local reads", error)
             return None
         except WrongAnswerError as error:
             self.answer = None
@@ -132,7 +132,7 @@ class Hook:
 
     def _record_timeout(self) -> None:
         self._is_late = True
-        self._record_fault(f"takes more than {HOOK_SECONDS:g} s in {self._name}, which must not wait")
+        self._record_fault(f"takes more than {HOOK_SECONDS:g} s in {self._name}, which must not block")
 
     def _record_fault(self, fault: str, error: BaseException | None = None) -> None:
         trouble = f"the extension {self._extension} {fault}"

@@ -32,7 +32,7 @@ def plain(answer: object) -> Any:
     try:
         return unpack(pack(answer))
     except Exception as error:  # An application's object may raise anything.
-        raise WrongAnswerError(f"what is no plain value ({error!s:.100})") from error
+        raise WrongAnswerError(f"something that is not a plain value ({error!s:.100})") from error
 
 
 def printable(answer: object) -> Any:
@@ -41,7 +41,7 @@ def printable(answer: object) -> Any:
     try:
         json.dumps(copy, allow_nan=False)
     except (TypeError, ValueError) as error:
-        raise WrongAnswerError(f"what JSON cannot hold ({error!s:.100})") from error
+        raise WrongAnswerError(f"a value that JSON cannot represent ({error!s:.100})") from error
     return copy
 
 
@@ -51,23 +51,23 @@ def keys(answer: object, taken: Collection[str]) -> dict[str, Any]:
         raise WrongAnswerError(f"a {type(answer).__name__} instead of a mapping")
     for key in answer:
         if not isinstance(key, str):
-            raise WrongAnswerError(f"the key {key!a:.80}, which is no text,")
+            raise WrongAnswerError(f"the key {key!a:.80}, which is not a string,")
         if key in taken:
-            raise WrongAnswerError(f"the key {key!a:.80}, which is taken,")
+            raise WrongAnswerError(f"the key {key!a:.80}, which is already in use,")
     return dict(plain(dict(answer)))
 
 
 def texts(answer: object) -> list[str]:
     """Validate and return a list of strings."""
     if isinstance(answer, str) or not isinstance(answer, Iterable):
-        raise WrongAnswerError(f"a {type(answer).__name__} instead of a list of texts")
+        raise WrongAnswerError(f"a {type(answer).__name__} instead of a list of strings")
     return [text(each) for each in answer]
 
 
 def text(answer: object) -> str:
     """Validate and return a string."""
     if not isinstance(answer, str):
-        raise WrongAnswerError(f"a {type(answer).__name__} instead of a text")
+        raise WrongAnswerError(f"a {type(answer).__name__} instead of a string")
     return str(plain(answer))
 
 
@@ -76,14 +76,14 @@ def alarms(answer: object, taken: Collection[str]) -> dict[str, str]:
     found = keys(answer, taken)
     for code in found:
         if not _CODE.fullmatch(code):
-            raise WrongAnswerError(f"the code {code!a:.80} instead of up to 63 lower case letters, digits, _ and -")
+            raise WrongAnswerError(f"the code {code!a:.80} instead of up to 63 lowercase letters, digits, _ and -")
     return {code: text(each) for code, each in found.items()}
 
 
 def check_counts(answer: object) -> CheckCounts:
     """Validate and return a `CheckCounts` of two integers."""
     if not isinstance(answer, CheckCounts) or not all(type(each) is int for each in answer):
-        raise WrongAnswerError("something other than CheckCounts of whole numbers")
+        raise WrongAnswerError("something other than CheckCounts of integers")
     return answer
 
 
@@ -94,10 +94,10 @@ def metrics(answer: Iterable[object], taken: Collection[str]) -> list[Metric | H
         if not isinstance(each, Metric | Histogram):
             raise WrongAnswerError(f"a {type(each).__name__} instead of a Metric or Histogram")
         if not _METRIC_NAME.fullmatch(each.name) or each.name in taken or each.name in found:
-            raise WrongAnswerError(f"the metric {each.name!a:.80}, whose name is invalid or taken,")
+            raise WrongAnswerError(f"the metric {each.name!a:.80}, whose name is invalid or already in use,")
         text(each.help)
         if not (_is_histogram(each) if isinstance(each, Histogram) else _is_metric(each)):
-            raise WrongAnswerError(f"the metric {each.name} with wrong numbers or labels")
+            raise WrongAnswerError(f"the metric {each.name} with invalid values or labels")
         found[each.name] = each
     return list(found.values())
 
@@ -124,7 +124,7 @@ def _is_metric(metric: Metric) -> bool:
 def last_number(answer: object) -> int:
     """Validate and return the number of a change in an audit trail."""
     if type(answer) is not int:
-        raise WrongAnswerError(f"a {type(answer).__name__} instead of a whole number")
+        raise WrongAnswerError(f"a {type(answer).__name__} instead of an integer")
     return answer
 
 
@@ -156,7 +156,7 @@ def steps(answer: Iterable[object], after: int, kinds: Iterable[EventKind]) -> l
         if each.event is not None and each.event not in fields:
             raise WrongAnswerError(f"the event {each.event!a:.80}, which is not in its event_kinds,")
         if each.event is not None and set(each.fields) != fields[each.event]:
-            raise WrongAnswerError(f"the event {each.event} with other fields than its kind has")
+            raise WrongAnswerError(f"the event {each.event} with fields that do not match its kind")
         found.append(each._replace(fields=printable(dict(each.fields))))
         after = each.number
     return found

@@ -10,8 +10,8 @@ from raftcluster.transport.refusals import Refused
 
 _START: Final = "start a majority of the members, or open with ready_seconds=0"
 _MIGRATE: Final = (
-    "this node has other state machines than they: run the same ones, "
-    "or give a new version, an addition or a removal as Migration(old=..., new=...)"
+    "this node's state machines differ from theirs: run the same ones, "
+    "or declare a new version, an addition or a removal as Migration(old=..., new=...)"
 )
 
 
@@ -22,7 +22,7 @@ def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unava
     """
     refusals = mesh.refused_links()
     if partner and not refusals:
-        text = f"no leader: {name} gave up its vote when it stopped, and waits for {partner}, which has later data"
+        text = f"no leader: {name} gave up its vote when it stopped, and is waiting for {partner}, which has newer data"
         remedy = f"start {partner}; if its disk is lost, run raftcluster recover on {name}"
         return Unavailable(text, subject=name, remedy=remedy)
     if not refusals:

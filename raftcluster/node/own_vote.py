@@ -51,7 +51,7 @@ class OwnVote:
                     return
             if time.monotonic() >= end:
                 name = self._runtime.name
-                log.warning("%s does not vote yet: see `raftcluster status` before you stop a member", name)
+                log.warning("%s is not a voter yet; check `raftcluster status` before you stop a member", name)
                 return
             time.sleep(LOOK_SECONDS)
 
@@ -78,7 +78,7 @@ class OwnVote:
             return False
         wait([done], max(0.0, end - time.monotonic()))
         if not done.done():
-            log.warning("this node may stop with its vote, because it has failed or does not answer")
+            log.warning("this node may stop without giving up its vote, because it has failed or is not responding")
             return False
         outcome = done.result()
         if outcome.text:

@@ -203,17 +203,17 @@ class PlannedStop:
 
         # Also wait for the entry to reach our own log, so that we know what to wait for after the next start.
         if replica.me not in voters and (self._is_confirmed or not self._is_on("confirmed")):
-            text = f"this node has given up its vote: {partner.name} goes on alone, and gives it back at the next start"
+            text = f"this node has given up its vote: {partner.name} continues alone and restores it at the next start"
             return StopOutcome(is_given_up=True, text=text)
         if voters == {replica.me} and not replica.journal.has_change_after(replica.engine.applied):
             if is_late or not self._is_returning(partner):
-                text = f"this node stops with the only vote: {partner.name} can decide nothing until it runs again"
+                text = f"this node is stopping with the only vote: {partner.name} cannot make changes until it is back"
                 return StopOutcome(is_given_up=False, text=text)
         reason = self._reason_to_give_up(partner, is_late=is_late)
         if reason is None:
             return None
         state = "with its vote" if replica.me in voters else "without a vote"
-        return StopOutcome(is_given_up=False, text=f"this node stops {state}, because {reason}")
+        return StopOutcome(is_given_up=False, text=f"this node is stopping {state}, because {reason}")
 
     def _is_returning(self, partner: Member) -> bool:
         is_linked = partner.node_id in self._replica.guard.linked

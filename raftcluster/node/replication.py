@@ -153,8 +153,8 @@ class Replication:
             return {}
         text = (
             f"changes arrive too fast for {names} to catch up: more than "
-            f"{self.replica.bounds.hold_bytes // limits.MIB} MiB of them have followed a copy of the tables, "
-            "so the copy begins again (give that host a faster line or disk, or wait for a quieter hour)"
+            f"{self.replica.bounds.hold_bytes // limits.MIB} MiB arrived during the copy of the tables, "
+            "so the copy is restarting (give that host a faster network or disk, or wait for a quieter hour)"
         )
         return {"copy-outrun": text}
 

@@ -49,7 +49,7 @@ def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
     if exposed := modes.restrict(directory.path, folders):
         has_key = any(each.suffix == ".key" for each in exposed)
         advice = "; if the private key may have been read: raftcluster certs rotate" if has_key else ""
-        log.warning("other users had access to files in %s; the modes are put right%s", directory.path, advice)
+        log.warning("other users had access to files in %s; the permissions have been fixed%s", directory.path, advice)
 
 
 def engine_alarms(allow_other: bool) -> dict[str, str]:

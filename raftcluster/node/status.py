@@ -52,9 +52,7 @@ class StatusReader:
             return self._assemble()
         except Unavailable as error:
             if holdup := self._machines.watch.holdup():
-                raise Unavailable(
-                    holdup, subject=self._runtime.name, remedy="correct it in the embedding program"
-                ) from error
+                raise Unavailable(holdup, subject=self._runtime.name, remedy="fix it in the application") from error
             raise
 
     def _assemble(self) -> NodeStatus:
@@ -78,7 +76,7 @@ class StatusReader:
         voters = sum(each.role == "voter" for each in members)
         for member in members:
             if member.name in preferred and (member.node_id in arbiter_ids or member.role == "observer"):
-                warnings.append(f"{member.name} is preferred, but arbiters and observers do not lead: prefer another")
+                warnings.append(f"{member.name} is preferred, but arbiters and observers cannot lead; choose another")
         rows = [member_row(each, links.get(each.node_id), own, matched.get(each.node_id)) for each in members]
         status: NodeStatus = {
             **own,

@@ -65,7 +65,7 @@ def _can_jump(replica: Replica) -> bool:
 def confirm_clock(replica: Replica, today: str) -> None:
     """Implement `Members.confirm_clock`: let cluster time jump to the leader's clock if that matches `today`."""
     if not replica.engine.is_leader:
-        remedy = "confirm the clock on the leader, which `raftcluster status` names"
+        remedy = "confirm the clock on the leader; `raftcluster status` shows which node that is"
         raise Rejected("this node is not the leader", subject="clock", remedy=remedy)
     now = replica.clock.now()
     if now is None:

@@ -73,13 +73,13 @@ class EngineVoters:
         if node_id not in self._voters():
             return
         if self._runtime.call(lambda replica: replica.me == node_id and replica.leadership.transfer()):
-            raise Unavailable("leadership is handed over first", subject=node_id, remedy="the next leader goes on")
+            raise Unavailable("handing over leadership first", subject=node_id, remedy="the next leader will continue")
         if self._runtime.call(lambda replica: not self._quorum(replica).can_lose(node_id)):
             member = self._runtime.query("cluster", ClusterView.read).members.get(node_id)
             name = member.name if member else node_id
             raise rejected(
                 "would-lose-quorum",
-                f"without {name} too few of the voters are up: its vote is kept until more are",
+                f"without {name} too few voters are up; it keeps its vote until more are",
                 subject=node_id,
                 remedy="start the others",
             )
@@ -98,8 +98,8 @@ class EngineVoters:
                 f"the voters cannot be changed now ({change.action} {change.node})",
                 subject=change.node,
                 remedy=(
-                    "another change is under way, this node does not lead, "
-                    "or the learner has not caught up: tried again"
+                    "another change is under way, this node is not the leader, "
+                    "or the learner has not caught up; retrying"
                 ),
             )
         wait([committed], seconds)

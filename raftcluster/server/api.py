@@ -59,7 +59,7 @@ def _propose(
     That function is a `submit` method with all arguments bound except the callback and the request id.
     """
     if _is_private(node, machine):
-        raise Rejected(f"{machine} takes no commands of workers", subject=machine, remedy="use its methods")
+        raise Rejected(f"{machine} does not accept commands from workers", subject=machine, remedy="use its methods")
     if caller is not None and (proposer := node.objects.proposer(machine, caller)):
         node.objects.check_command(machine, command)
         return partial(proposer.submit, machine, command, deadline=deadline)
@@ -87,7 +87,7 @@ async def _arows(node: Any, *, machine: str, reads: Sequence[Sequence[Value]], *
 def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Iterator[Callable[[ReadTables, int], Value]]:
     """Yield a function that executes a client's reads. Raises `Rejected` for forbidden or invalid reads."""
     if _is_private(node, machine):
-        raise Rejected(f"the tables of {machine} are not read by workers", subject=machine, remedy="use its methods")
+        raise Rejected(f"workers cannot read the tables of {machine}", subject=machine, remedy="use its methods")
 
     def read(tables: ReadTables, now: int) -> Value:
         if len(reads) > QUERY_READS:
@@ -98,8 +98,10 @@ def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Itera
             rows.append(found := _row(tables, *each))
             size += _least_packed_size(found)
             if size > limits.FRAME_BYTES:  # The answer could not be sent, so stop using the tick thread.
-                text = f"{size} bytes or more, a frame has at most {limits.FRAME_BYTES}"
-                raise FrameError(text, subject="frame", remedy="ask for less at once, or in the node's own process")
+                text = f"the answer has at least {size} bytes, but a frame is limited to {limits.FRAME_BYTES}"
+                raise FrameError(
+                    text, subject="frame", remedy="read less at a time, or run the query in the node's own process"
+                )
         return [now, rows]
 
     try:

@@ -57,7 +57,7 @@ class CallQueue:
         if self.running < self._slots and connection not in self._waiting:
             self._begin(connection, message, begin, 0.0)
         elif self._bytes + size > QUEUE_BYTES:
-            _refuse(connection, message, f"{QUEUE_BYTES // limits.MIB} MiB of {self._what} wait at the node already")
+            _refuse(connection, message, f"{QUEUE_BYTES // limits.MIB} MiB of {self._what} are already queued")
         else:
             timer = self._loop.call_later(seconds, self._time_out, connection, message)
             call = _WaitingCall(message, begin, size, self._loop.time(), timer)
@@ -109,10 +109,12 @@ class CallQueue:
 
     def _time_out(self, connection: ClientConnection, message: CallRequest) -> None:
         self.withdraw(connection, message.number)
-        _refuse(connection, message, f"the node runs {self._slots} {self._what} at once, and had no place in time")
+        _refuse(
+            connection, message, f"the node runs {self._slots} {self._what} at a time, and no slot became free in time"
+        )
 
 
 def _refuse(connection: ClientConnection, message: CallRequest, reason: str) -> None:
-    remedy = "ask again; if that lasts, look at `raftcluster status`"
-    error = Unavailable(f"{message.method} was not begun: {reason}", subject=message.method, remedy=remedy)
+    remedy = "try again; if this persists, check `raftcluster status`"
+    error = Unavailable(f"{message.method} was not started: {reason}", subject=message.method, remedy=remedy)
     connection.send(message.number, ERROR, describe(error))

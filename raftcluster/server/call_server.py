@@ -121,8 +121,8 @@ def offered_calls(node: Any) -> dict[str, OfferedCall]:
     for extension in node.extensions:
         for call in extension.calls:
             if call.name in offered:
-                text = f"the extension {extension.name} declares the call {call.name}, which exists already"
-                raise Rejected(text, subject=call.name, remedy=f"begin its name with {extension.name} and a dot")
+                text = f"the extension {extension.name} declares the call {call.name}, which already exists"
+                raise Rejected(text, subject=call.name, remedy=f"prefix its name with {extension.name} and a dot")
             offered[call.name] = OfferedCall(call, extension)
     return offered
 
@@ -344,7 +344,7 @@ class CallServer:
 
     def _unknown(self, message: CallRequest) -> Rejected:
         name = message.method[:80]
-        remedy = "use a client of this version, administrators the control socket"
+        remedy = "use a client of this version; for administrative calls, use the control socket"
         return Rejected(f"there is no method {name} here", subject=name, remedy=remedy)
 
     def _bind(self, offered: OfferedCall, message: CallRequest, connection: ClientConnection) -> Callable[..., Any]:
@@ -492,7 +492,7 @@ class CallServer:
     def _internal_error(self, name: str, error: BaseException) -> RaftclusterError:
         """Log an unexpected exception of the call `name`, and return the error for the client."""
         self._log.error("call %s failed", name, exc_info=error)
-        return RaftclusterError(f"{name} failed: {error!r}", remedy="the node's log has more")
+        return RaftclusterError(f"{name} failed: {error!r}", remedy="see the node's log for details")
 
     async def _query(self, work: Callable[..., Any], arguments: dict[str, Value]) -> Value:
         """Run a client's query and return its result. Queries beyond the `LOOP_ROWS` budget run one at a time."""
@@ -521,8 +521,8 @@ class CallServer:
 
     def _stream_in_loop(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         if len(connection.streams) >= WORKER_LOOP_STREAMS:
-            text = f"more than {WORKER_LOOP_STREAMS} streams of one client"
-            raise Unavailable(text, subject=message.method, remedy="end some")
+            text = f"more than {WORKER_LOOP_STREAMS} streams from one client"
+            raise Unavailable(text, subject=message.method, remedy="close some")
         stream = LoopStream(self._run(message.method, work), partial(connection.send, message.number))
         connection.streams[message.number] = stream.on_read
         self._start_task(connection, message, stream.run)
@@ -532,7 +532,7 @@ class CallServer:
     ) -> None:
         """Run `answer` as a task, and send any error that it raises to the client."""
         if len(self._tasks) >= LOOP_TASKS:
-            raise Unavailable(f"more than {LOOP_TASKS} reads and streams", subject=message.method, remedy="end some")
+            raise Unavailable(f"more than {LOOP_TASKS} reads and streams", subject=message.method, remedy="close some")
 
         async def run() -> None:
             try:
@@ -551,7 +551,7 @@ class CallServer:
         # A stream of an application's extension may be endless, and must not keep the library's listings waiting.
         queue = self._queues.other_streams if call.api is None else self._queues.streams
         if not self._can_streams_wait and queue.running >= self.streams:
-            raise Unavailable(f"more than {self.streams} streams", subject=message.method, remedy="end some")
+            raise Unavailable(f"more than {self.streams} streams", subject=message.method, remedy="close some")
 
         def on_read_while_waiting(count: int) -> None:
             if count == 0 and queue.withdraw(connection, message.number):
@@ -703,10 +703,10 @@ class _Queues(NamedTuple):
 
 def _refusal(error: OSError | KeyError, path: str) -> Refusal:
     if isinstance(error, KeyError):
-        return Refusal(f"cannot listen at {path}: {error.args[0]}", subject=path, remedy="name a group that exists")
+        return Refusal(f"cannot listen at {path}: {error.args[0]}", subject=path, remedy="specify an existing group")
     text = f"cannot listen at {path}: {error.strerror or error}"
     if error.errno == errno.EADDRINUSE:
-        return AddressInUse(text, subject=path, remedy="stop the node that runs there")
+        return AddressInUse(text, subject=path, remedy="stop the node that is running there")
     if error.errno in (errno.EACCES, errno.EPERM):
         return MissingPrivilege(text, subject=path, remedy="choose a folder that this user may write to")
     return Refusal(text, subject=path)

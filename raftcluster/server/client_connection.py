@@ -207,11 +207,11 @@ class ClientConnection:
         them.
         """
         if self.unsent and now > self._since + (limits.PRESSED_SECONDS if is_pressed else WORKER_ANSWER_SECONDS):
-            return "does not read its answers"
+            return "is not reading its answers"
         if not self._is_paused and self._reader.is_unfinished and now > self._since + limits.FRAME_SECONDS:
-            return "does not end its frame"
+            return "has not finished sending its frame"
         if not self._is_greeted and self._decoding is None and now > self._since + limits.HANDSHAKE_SECONDS:
-            return "asks nothing"
+            return "has not sent a request"
         return None
 
     def send(self, number: int, kind: int, value: Value) -> None:
@@ -350,7 +350,7 @@ class ClientConnection:
             if message.arguments >= MINOR_0_6:
                 self._next_begun_at = self._since
         elif message.number in self._pending:
-            raise FrameError("a number is used twice", subject="frame")
+            raise FrameError("a call number is used twice", subject="frame")
         else:
             self._pending.add(message.number)
             if message.id is not None and self._since >= self._next_begun_at:

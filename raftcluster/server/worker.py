@@ -59,7 +59,7 @@ class CoreWorker(NodeApi, Closing):
     def __reduce__(self) -> NoReturn:
         raise TypeError(
             "a Worker cannot be pickled, because its sockets belong to one process: "
-            "pass worker.path, and make a Worker in the other process"
+            "pass worker.path, and create a Worker in the other process"
         )
 
     def __copy__(self) -> Self:

@@ -57,7 +57,7 @@ class WorkerServer(CallServer):
         """Return the reason to refuse the client, or None. This also refuses users who are not in `users`."""
         if self._users is None or connection.user in self._users:
             return self._check_capacity(connection)
-        text = f"user {connection.user} may not ask this node"
+        text = f"user {connection.user} is not allowed to call this node"
         self.trouble("refused", text)
         return MissingPrivilege(text, subject=self.path, remedy="have the node's process allow this user")
 
@@ -70,7 +70,7 @@ class WorkerServer(CallServer):
         count = len(self._connections)
         if count <= self.connections:
             return None
-        text = f"more than {count - 1} connections of workers; the newest is refused"
+        text = f"more than {count - 1} worker connections; the newest is refused"
         if self.connections != WORKER_CONNECTIONS:  # The application has set its own limit.
             return self._report_refusal(text, "close some workers, or raise WorkerServer.connections")
         if not open_files.has_room(count, connection.descriptor):

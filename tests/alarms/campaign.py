@@ -104,7 +104,11 @@ class Campaign:
             frozen = time.time()
             self.wait_for(f"raised storage {node.name}", frozen)
             for each in self.cluster.nodes:
-                eventually(lambda each=each: f"the disk of {node.name} hangs" in str(health(each)), SECONDS, each.name)
+                eventually(
+                    lambda each=each: f"the disk of {node.name} is not responding" in str(health(each)),
+                    SECONDS,
+                    each.name,
+                )
             announced = time.time() - frozen
             for each in others:
                 with PolicyClient(each.policy) as client:
@@ -113,7 +117,9 @@ class Campaign:
                         assert time.time() < frozen + SECONDS, f"{each.name} does not decide"
             command = [*program(), "-C", str(node.directory), "health"]
             line = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS).stdout
-            assert line.startswith("RAFTCLUSTER CRITICAL") and f"the disk of {node.name} hangs" in line, line
+            assert line.startswith("RAFTCLUSTER CRITICAL") and f"the disk of {node.name} is not responding" in line, (
+                line
+            )
             with PolicyClient(node.policy) as client:
                 self.is_decided(node, client)  # It answers, one way or the other.
             decided = max([frozen, *(at for each in others for at in self.undecided[each])]) - frozen

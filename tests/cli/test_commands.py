@@ -403,7 +403,7 @@ def test_transfer(run: Run, founded: LocalNode) -> None:
     founded.held.set()
     assert run("transfer").stdout == "mx1 is the leader\n"
     refused = run("transfer", "mx9")
-    assert (refused.exit_code, refused.stderr) == (4, "error: mx9 is no voter (wait until it has caught up)\n")
+    assert (refused.exit_code, refused.stderr) == (4, "error: mx9 is not a voter (wait until it has caught up)\n")
 
 
 @pytest.mark.parametrize(

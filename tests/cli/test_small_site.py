@@ -112,7 +112,7 @@ def test_a_preferred_member_is_shown_and_an_arbiter_is_warned_of(data: Path) -> 
         assert "mx4 is no member" in command("members prefer mx4", Rejected.exit_code)
         assert command("members prefer MX3 --reason nearest") == "preferred as the leader: mx3\n"
         assert "voter (preferred)" in command("members")
-        assert "mx3 is preferred, but arbiters and observers do not lead" in command("status")
+        assert "mx3 is preferred, but arbiters and observers cannot lead" in command("status")
         assert "nearest" in command("audit")
         assert command("members prefer --none") == "preferred as the leader: no member\n"
         assert "preferred" not in command("status")

@@ -53,12 +53,12 @@ def change(cluster, value, times):
 
 def is_named(cluster, by, *numbers):
     alarm = cluster.nodes[by].status()["alarms"].get("rolled-back", "")
-    return all(f"mx{number} was put back" in alarm for number in numbers)
+    return all(f"mx{number} was rolled back" in alarm for number in numbers)
 
 
 def stops(cluster, number):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
-    assert isinstance(failure, Excluded) and f"mx{number} was put back" in str(failure)
+    assert isinstance(failure, Excluded) and f"mx{number} was rolled back" in str(failure)
     cluster.stop(number)
     with pytest.raises(Excluded, match=r"raftcluster (-C \S+ )?(rejoin|recover)"):
         cluster.start(number)

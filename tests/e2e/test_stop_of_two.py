@@ -30,7 +30,7 @@ def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
 ) -> None:
     first, second = two.nodes
     assert first.stop() == 0
-    assert "has given up its vote: mx2 goes on alone" in first.log()
+    assert "has given up its vote: mx2 continues alone" in first.log()
     second.client.config.set("alone", "mx2")
     monkeypatch.setenv("RAFTCLUSTER_GIVE_UP_VOTE", "no")
     first.start()
@@ -55,5 +55,5 @@ def test_a_host_goes_back_to_release_0_2_gets_its_vote_and_is_not_left_alone(
     eventually(lambda: voters(second) == 2 and two.settled(), served.SECONDS)
 
     assert first.stop() == 0
-    assert "stops with its vote, because mx2 runs a version that cannot take over alone" in first.log()
+    assert "is stopping with its vote, because mx2 runs a version that cannot take over alone" in first.log()
     assert voters(second) == 2

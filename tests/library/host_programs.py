@@ -529,7 +529,7 @@ def busy_threads(kind):
     done = threading.Event()
     named = threading.Event()
     logging.getLogger("raftcluster.node").addFilter(
-        lambda record: "busy threads" in record.getMessage() and named.set()
+        lambda record: "busy application threads" in record.getMessage() and named.set()
     )
 
     def scan():

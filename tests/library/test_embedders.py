@@ -185,4 +185,4 @@ def test_a_node_that_stays_a_learner_opens_with_a_warning(
     monkeypatch.setattr(promotion, "decide", lambda view, local: [])
     with Cluster(tmp_path, 1) as cluster:
         assert join(cluster, 1).config.set("a/b", 1, deadline=SECONDS) == 1
-    assert "mx1 does not vote yet" in caplog.text
+    assert "mx1 is not a voter yet" in caplog.text

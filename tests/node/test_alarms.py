@@ -70,7 +70,7 @@ def test_each_failure_and_return_is_announced_once_within_ten_seconds(seed):
         node = world.chance.choice("abc")
         world.up.remove(node)
         assert world.run(10) == [f"+member-down {NAMES[node]}"]
-        assert all("2 of 3 voters left, the next failure ends the quorum" in world.text(each) for each in world.up)
+        assert all("2 of 3 voters left, one more failure loses the quorum" in world.text(each) for each in world.up)
         world.chance.choice([world.start, world.up.add])(node)  # It had crashed, or stood still.
         assert world.run(4) == [f"-member-down {NAMES[node]}"]
         assert not any(map(world.text, NAMES))
@@ -200,7 +200,7 @@ def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
     assert world.run(60) == []
     world.faults["a"] = {"disk_wait": limits.DISK_HANG_SECONDS}
     assert world.run(2) == ["+storage mx1"] and world.by == {"b"}
-    assert all("the disk of mx1 hangs" in world.text(node) for node in NAMES)
+    assert all("the disk of mx1 is not responding" in world.text(node) for node in NAMES)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -227,7 +227,7 @@ def test_a_hanging_disk_is_announced_although_its_node_keeps_standing_still(seed
         world.up.add(node)
         world.faults[node] = {"disk_wait": world.now - began}
         world.run(world.chance.uniform(0.5, 3))
-    assert f"the disk of {NAMES[node]} hangs" in world.text(node)
+    assert f"the disk of {NAMES[node]} is not responding" in world.text(node)
 
 
 def test_the_alarm_about_a_hanging_disk_outlasts_a_pause_of_its_node():

@@ -265,27 +265,27 @@ FAULTS = [
     ("destroy_notes", fail, "raises ValueError"),
     ("status", unavailable, "raises Unavailable"),
     ("worker_facts", unavailable, "raises Unavailable"),
-    ("status", returning({"mine": object()}), "no plain value"),
-    ("status", returning({"mine": b"\xff"}), "JSON cannot hold"),
-    ("status", returning({"mine": float("nan")}), "JSON cannot hold"),
-    ("status", returning({"role": "king"}), "'role', which is taken"),
-    ("status", returning({"first": 2}), "'first', which is taken"),
-    ("status", returning({1: 2}), "no text"),
+    ("status", returning({"mine": object()}), "not a plain value"),
+    ("status", returning({"mine": b"\xff"}), "JSON cannot represent"),
+    ("status", returning({"mine": float("nan")}), "JSON cannot represent"),
+    ("status", returning({"role": "king"}), "'role', which is already in use"),
+    ("status", returning({"first": 2}), "'first', which is already in use"),
+    ("status", returning({1: 2}), "not a string"),
     ("status", returning(None), "instead of a mapping"),
     ("warnings", returning("one text"), "instead of a list"),
     ("alarms", returning({"x" * 65: "too long for the wire"}), "instead of up to 63"),
-    ("alarms", returning({"storage": "the others would count this node out"}), "'storage', which is taken"),
-    ("alarms", returning({"mine": 5}), "instead of a text"),
-    ("unready_reason", returning(True), "instead of a text"),
-    ("check_counts", returning(CheckCounts("1", "2")), "whole numbers"),
-    ("metrics", returning([Metric("my metric", "Mine.", 1)]), "invalid or taken"),
-    ("metrics", returning([Metric("mine", "Mine.", "many")]), "wrong numbers or labels"),
-    ("metrics", returning([Metric("mine", "Mine.", {404: 1}, ["code"])]), "wrong numbers or labels"),
-    ("metrics", returning([Histogram("mine", "Mine.", [1], [1], 1)]), "wrong numbers or labels"),
-    ("worker_facts", returning({"mine": {1, 2}}), "no plain value"),
-    ("worker_facts", returning({"id": "other"}), "'id', which is taken"),
-    ("overview_answer", returning({"mine": object()}), "no plain value"),
-    ("complete_overview", lambda self, overview, answers: overview.update(members=object()), "no plain value"),
+    ("alarms", returning({"storage": "the others would count this node out"}), "'storage', which is already in use"),
+    ("alarms", returning({"mine": 5}), "instead of a string"),
+    ("unready_reason", returning(True), "instead of a string"),
+    ("check_counts", returning(CheckCounts("1", "2")), "CheckCounts of integers"),
+    ("metrics", returning([Metric("my metric", "Mine.", 1)]), "invalid or already in use"),
+    ("metrics", returning([Metric("mine", "Mine.", "many")]), "invalid values or labels"),
+    ("metrics", returning([Metric("mine", "Mine.", {404: 1}, ["code"])]), "invalid values or labels"),
+    ("metrics", returning([Histogram("mine", "Mine.", [1], [1], 1)]), "invalid values or labels"),
+    ("worker_facts", returning({"mine": {1, 2}}), "not a plain value"),
+    ("worker_facts", returning({"id": "other"}), "'id', which is already in use"),
+    ("overview_answer", returning({"mine": object()}), "not a plain value"),
+    ("complete_overview", lambda self, overview, answers: overview.update(members=object()), "not a plain value"),
 ]
 
 
@@ -439,11 +439,11 @@ async def nothing(*arguments: object) -> str:
         ([kind(calls=iter([Call("mine.a", run=fail)]))], "a list of instances of Call"),
         ([kind(calls=[Call("mine.a")])], "mine.a has no function"),
         ([kind(calls=property(lambda self: [Call("mine.a", run=self.open)]))], "mine.a has no function"),
-        ([kind(calls=[Call("status", run=fail)])], "call status, which exists already"),
+        ([kind(calls=[Call("status", run=fail)])], "call status, which already exists"),
         ([kind(start=nothing)], "mine.start is an `async def`"),
-        ([kind(streams=returning({"snapshot": StreamService(fail, 1)}))], "snapshot, which exists already"),
-        ([kind(routes=returning({"/metrics": Route("text/plain", nothing)}))], "/metrics, which exists already"),
-        ([kind(routes=returning({"/mine/": Route("text/plain", nothing)}))], "no request can ask for"),
+        ([kind(streams=returning({"snapshot": StreamService(fail, 1)}))], "snapshot, which already exists"),
+        ([kind(routes=returning({"/metrics": Route("text/plain", nothing)}))], "/metrics, which already exists"),
+        ([kind(routes=returning({"/mine/": Route("text/plain", nothing)}))], "is not a valid path"),
         ([kind(machines=[Notes()], audit_trails=[trail(name="config")])], "audit trail 'config', which is taken"),
         ([kind(audit_trails=[trail()])], "no state machine notes"),
         ([kind(event_kinds=[event("node-started")])], "event 'node-started', which is taken"),
@@ -587,7 +587,7 @@ def test_an_audit_trail_is_in_the_audit_and_in_the_events_of_a_node_that_was_dow
         (fail, "raises ValueError"),
         (returning([TrailStep(0)]), "the step 0 after the step 0"),
         (returning([TrailStep(1, "unknown")]), "not in its event_kinds"),
-        (returning([TrailStep(1, "note-added")]), "other fields"),
+        (returning([TrailStep(1, "note-added")]), "do not match its kind"),
     ],
 )
 def test_a_faulty_trail_is_an_alarm_and_the_others_go_on(directory: Path, steps_after: Any, words: str) -> None:
@@ -607,7 +607,7 @@ def test_a_gated_command_is_hidden_until_the_last_member_is_upgraded() -> None:
 
     with Cluster(3, mail=False, replay=False, extensions=[version(Tally)]) as cluster:
         assert cluster[0].propose("tally", ["add"]) == 1
-        with pytest.raises(Rejected, match="takes no commands of workers"):
+        with pytest.raises(Rejected, match="does not accept commands from workers"):
             cluster.worker(0).propose("tally", ["add"])
         for number in range(3):
             with pytest.raises(Rejected, match="unknown command"):

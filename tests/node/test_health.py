@@ -57,7 +57,7 @@ def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, mon
             patch.setattr(module, name, lambda *given, call=call: thawed.wait() and call(*given))
         patch.setattr(limits, "DISK_HANG_SECONDS", 0.1)
         try:
-            assert named(node, "the disk of mx0 hangs").level == "critical"
+            assert named(node, "the disk of mx0 is not responding").level == "critical"
             assert obstacle(node.status()) == "the disk does not take writes"
         finally:
             thawed.set()

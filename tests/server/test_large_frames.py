@@ -123,7 +123,7 @@ def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
             raw.say([number, "query", {"machine": "lease", "reads": reads}, None])
             return raw.hear()[2]
 
-        assert "a frame has at most" in query(1, [["leases", b"", None, 1_000]] * 50)["message"]
+        assert "a frame is limited to" in query(1, [["leases", b"", None, 1_000]] * 50)["message"]
         assert len(scans) == 4
         assert query(2, [["leases", b"b"]] * api.QUERY_READS)[1] == [None] * api.QUERY_READS
         assert "reads in one query" in query(3, [["leases", b"b"]] * (api.QUERY_READS + 1))["message"]

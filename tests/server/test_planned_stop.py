@@ -83,7 +83,7 @@ def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two
     two.stop(1)
 
     node = two.start(away, ready_seconds=0)
-    with pytest.raises(Unavailable, match=f"gave up its vote when it stopped, and waits for {partner}"):
+    with pytest.raises(Unavailable, match=f"gave up its vote when it stopped, and is waiting for {partner}"):
         node.wait_ready(0.1)
     alarm = eventually(lambda: node.status()["alarms"].get("no-quorum"))
     assert f"{partner} is down or unreachable. {node.name} gave up its vote when it stopped" in alarm
@@ -188,7 +188,7 @@ def test_beside_an_older_version_a_node_keeps_its_vote_and_says_why(
     assert voters(older) == 2
     with caplog.at_level(logging.WARNING):
         assert not two.nodes[0].give_up_vote()
-    assert f"stops with its vote, because {older.name} runs a version that cannot take over alone" in caplog.text
+    assert f"is stopping with its vote, because {older.name} runs a version that cannot take over alone" in caplog.text
     assert voters(older) == 2
 
 
@@ -198,7 +198,7 @@ def test_a_stop_ends_at_its_deadline_if_the_partner_does_not_take_over(
     monkeypatch.setattr(planned_stop, "GIVE_UP_SECONDS", 0.3)
     monkeypatch.setattr(planned_stop.PlannedStop, "_lead", lambda self: None)
     assert not two.nodes[1].give_up_vote()
-    assert f"stops with its vote, because {two.nodes[0].name} has not taken over within 0.3 s" in caplog.text
+    assert f"is stopping with its vote, because {two.nodes[0].name} has not taken over within 0.3 s" in caplog.text
 
 
 def test_a_service_hands_over_its_held_mail_and_the_other_host_releases_it(

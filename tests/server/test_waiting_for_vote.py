@@ -15,7 +15,7 @@ from tests.support.served import retried
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-WARNING = "does not vote yet"
+WARNING = "is not a voter yet"
 
 
 @pytest.fixture(autouse=True)

@@ -96,5 +96,5 @@ def test_a_public_route_gets_no_holder_from_an_invalid_token(web: WebClient, vis
 def test_a_part_cannot_replace_a_file_of_the_page(tmp_path: Path, visits: Visits) -> None:
     visits.name = "page"
     service = Service(founded_without_mail(tmp_path), web="127.0.0.1:0", extensions=[visits])
-    with pytest.raises(Rejected, match=r"serves /page\.css, which exists already"), service:
+    with pytest.raises(Rejected, match=r"serves /page\.css, which already exists"), service:
         pass

@@ -59,7 +59,7 @@ def test_a_new_child_of_a_forkserver_follows_the_argument(tmp_path):
 def test_a_worker_says_why_it_cannot_be_sent_to_another_process():
     with Worker("unused") as worker:
         for sent in (worker, worker.greylist):
-            with pytest.raises(TypeError, match="make a Worker in the other process"):
+            with pytest.raises(TypeError, match="create a Worker in the other process"):
                 ForkingPickler.dumps(sent)
         assert copy.copy(worker).greylist is worker.greylist
 

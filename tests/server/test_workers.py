@@ -100,7 +100,7 @@ def test_the_author_is_the_user_id_from_the_kernel(node: LocalNode, tmp_path: Pa
     server.start()
     with Worker(server.path, patience=0.2) as worker:
         eventually(lambda: worker.greylist.check(**MAIL).reason == MissingPrivilege.code, what="the node has answered")
-        with pytest.raises(MissingPrivilege, match="may not ask"):
+        with pytest.raises(MissingPrivilege, match="is not allowed to call"):
             worker.call("config.keys")
     eventually(lambda: server.stats().get("refused", 0) > 0)
     server.close()
@@ -230,7 +230,7 @@ def test_workers_cannot_make_administrators_calls(worker: Worker, method: str) -
 
 @pytest.mark.parametrize("machine", ["cluster", "config", "greylist", "quarantine", "notifications"])
 def test_the_nodes_own_machines_take_no_raw_commands_of_workers(worker: Worker, machine: str) -> None:
-    with pytest.raises(Rejected, match="no commands of workers"):
+    with pytest.raises(Rejected, match="does not accept commands from workers"):
         worker.propose(machine, ["x"])
 
 

@@ -76,8 +76,8 @@ _MEMBERS_AND_QUORUM: Final = (
         is_measured=True,
         rank=5,
         meaning="""
-            A member has taken no part for 7 s. The text says whether it runs all the same, and how many more voters may
-            fail. A host that has just joined has 10 minutes for its first start.
+            A member has not participated for 7 s. The text says whether it is still running, and how many more voters
+            may fail. A host that has just joined has 10 minutes for its first start.
             """,
         remedy="""
             Take [the next step](../cluster/troubleshooting.md#the-next-step), which is usually to start the member's
@@ -102,7 +102,7 @@ _MEMBERS_AND_QUORUM: Final = (
             Start the voters that the text names, or free space on their disks. Only if they are gone for good, [recover
             the cluster](../cluster/repair.md#recover-from-a-lost-majority).
             """,
-        ends="when a majority of the voters runs and can write",
+        ends="when a majority of the voters is running and can write",
     ),
     AlarmKind(
         "no-leader",
@@ -111,8 +111,8 @@ _MEMBERS_AND_QUORUM: Final = (
         unready=Unready(3, "no leader"),
         rank=2,
         meaning="""
-            A member has reached no leader for 7 s, although a majority of the voters runs. That member cannot make
-            changes.
+            A member has been unable to reach a leader for 7 s, although a majority of the voters is running. That
+            member cannot make changes.
             """,
         remedy="""
             Fix the connections that the remedy names. If it names none, check the network, the disks and the load of
@@ -158,9 +158,9 @@ _MEMBERS_AND_QUORUM: Final = (
             Meanwhile it answers checks without the cluster.
             """,
         remedy="""
-            This is normal after a member has joined or was down, and you only have to wait. If the alarm lasts, check
-            the member's disk and its load. Unless the text says that the member is slow to apply its log, also check
-            the speed and MTU of its network connection.
+            This is normal after a member has joined or was down, and you only have to wait. If the alarm persists,
+            check the member's disk and its load. Unless the text says that the member is slow to apply its log, also
+            check the speed and MTU of its network connection.
 
             During the transfer, `raftcluster status` on both hosts has a line with its progress:
 
@@ -174,7 +174,7 @@ _MEMBERS_AND_QUORUM: Final = (
         "copy-outrun",
         meaning="""
             A member cannot catch up, because more changes have arrived during its snapshot transfer than the leader can
-            [keep for it](limits.md#catching-up). The transfer begins again, and meanwhile the member answers checks
+            [keep for it](limits.md#catching-up). The transfer restarts, and meanwhile the member answers checks
             without the cluster.
             """,
         remedy="Give that host a faster network or disk, or wait for an hour with less mail.",
@@ -184,12 +184,13 @@ _MEMBERS_AND_QUORUM: Final = (
         "not-ready",
         rank=9,
         meaning="""
-            The node has not shown in the last seconds that it [can do its job](../cluster/monitoring.md#what-ok-means),
-            and no other alarm says so. `health`, `status`, the status page and the metrics show this warning at once.
-            It runs no alarm command, and makes no event and no notification.
+            The node has not shown in the last few seconds that it [can do its
+            job](../cluster/monitoring.md#what-ok-means), and no other alarm says so. `health`, `status`, the status
+            page and the metrics show this warning at once. It does not trigger the alarm command, an event or a
+            notification.
             """,
         remedy="""
-            This is normal for a moment after a start. If it lasts, look at that node's log. If the text says that the
+            This is normal for a moment after startup. If it persists, check that node's log. If the text says that the
             alarm monitor has stalled, restart the node.
             """,
         ends="when the node shows again that it can do its job",
@@ -198,7 +199,7 @@ _MEMBERS_AND_QUORUM: Final = (
         "observers-down",
         meaning="""
             One or more [observers](../cluster/members.md#observers), which are members that never vote, have been
-            silent for 7 s. One warning stands for all of them. The quorum is not affected.
+            silent for 7 s. One warning covers all of them. The quorum is not affected.
             """,
         remedy="""
             Start them, or check the network path to them. Remove an observer that is gone for good with
@@ -256,7 +257,7 @@ _MEMBERS_AND_QUORUM: Final = (
             confirmed it.
             """,
         remedy="Start the members that are down.",
-        ends="with the destruction",
+        ends="when the cluster is destroyed",
     ),
 )
 
@@ -265,10 +266,10 @@ _NETWORK: Final = (
         "link-down",
         is_measured=True,
         meaning="""
-            Two members run, but for 14 s they have had one of these faults:
+            Two members are running, but for 14 s they have had one of these faults:
 
             * They have no link, although a third member reaches both.
-            * They have a link, but one of them cannot open a further connection, as for held mail, a snapshot or a
+            * They have a link, but one of them cannot open an additional connection, as for held mail, a snapshot or a
               status. The text names the address and the port that it dials, the addresses from which it does so, and
               the error. The node finds this when it first needs such a connection, and then tries again every few
               seconds. Connections to an arbiter or an observer do not count, because it may be [behind
@@ -279,14 +280,14 @@ _NETWORK: Final = (
             other host [does not admit the address](network.md#hosts-with-several-addresses), let the host connect from
             its advertised one.
             """,
-        ends="when the link or the further connection is made",
+        ends="when the link or the additional connection is established",
     ),
     AlarmKind(
         "link-slow",
         is_measured=True,
         meaning="""
-            For 30 s, round trips between two members have taken more than 0.3 s, and half as long again as their
-            distance explains. More than 0.75 s always counts. That can cause needless leader elections.
+            For 30 s, round trips between two members have taken more than 0.3 s, and 50 % longer than their distance
+            explains. More than 0.75 s always counts. That can cause needless leader elections.
             """,
         remedy="Check the network between the two hosts, and their load.",
         ends="when the round trips have been shorter for 7 s",
@@ -296,7 +297,7 @@ _NETWORK: Final = (
         is_measured=True,
         meaning="Two members have lost their connection 5 times within 2 minutes.",
         remedy="""
-            See in their logs whether one of the nodes keeps crashing. If not, check the network and the firewalls
+            Check their logs to see whether one of the nodes keeps crashing. If not, check the network and the firewalls
             between them.
             """,
         ends="30 s after the last 2 minutes have had fewer losses",
@@ -370,44 +371,46 @@ _DISKS_AND_DATA: Final = (
         is_measured=True,
         unready=Unready(1, "the disk does not take writes"),
         meaning="""
-            A node cannot store changes, and so cannot vote. Its disk is full, has failed, or has not answered for 5 s.
+            A node cannot store changes, and so cannot vote. Its disk is full, has failed, or has not responded for 5 s.
             """,
         remedy="""
             If [the disk is full](../cluster/repair.md#a-full-disk), free some space. If the disk hangs, look at
-            `dmesg`, and see whether the file system is frozen. In both cases the node resumes by itself. If a write has
-            failed, the node stops: repair the disk, and start the node again.
+            `dmesg`, and see whether the file system is frozen. In both cases the node resumes automatically. If a write
+            has failed, the node stops: repair the disk, and start the node again.
             """,
-        ends="when the disk takes writes again",
+        ends="when the disk accepts writes again",
     ),
     AlarmKind(
         "background",
         unready=Unready(6, "background work fails"),
-        repair="correct what the cause names, or else report it as a defect",
+        repair="fix the reported cause, or else report it as a bug",
         needs_restart=True,
         short_remedy=(
-            "fix the cause that the log of that node names, or report its traceback as a defect, and restart the node"
-            " if the alarm stays"
+            "fix the cause shown in that node's log, or report its traceback as a bug, and restart the node"
+            " if the alarm persists"
         ),
         meaning="""
-            Some work of the node is not done. The text names the job or the thread, and the node's log has the errors.
+            Some of the node's background work is not getting done. The text names the job or the thread, and the node's
+            log has the errors.
 
             * **The attempts keep failing.** [A job](../cluster/monitoring.md#what-ok-means) has failed three times in a
-              row, and has not succeeded within 5 s. Only a success ends the alarm. The node retries the job by itself,
-              so it needs no mail to recover.
+              row, and has not succeeded within 5 s. Only a success ends the alarm. The node retries the job
+              automatically, so it needs no mail to recover.
             * **A socket is gone.** The file of the control, group, worker or policy socket was deleted or replaced, and
-              the node has been unable to make it again for 5 s. It creates no folder, and takes no path at which
+              the node has been unable to recreate it for 5 s. It does not create folders, or take over a path at which
               another program listens. The alarm ends when the node listens there again; it tries every second.
-            * **A step has not advanced.** A job has been hanging for 30 s. The alarm ends when the step goes on.
+            * **A step has not advanced.** A job has been hanging for 30 s. The alarm ends when the step continues.
             * **A thread has failed.** It has hit a bug, and retries with a backoff from 1 s to 30 s. The alarm ends
               when it has worked for 10 s.
-            * **A thread has ended.** It has hit a bug, and does not come back by itself. The alarm ends with a restart.
+            * **A thread has ended.** It has hit a bug, and does not restart automatically. The alarm ends with a
+              restart.
             """,
         remedy="""
             Fix the cause if the text or the log names one, such as a folder that the node may not write to. For a step
-            that hangs, look at `dmesg`. Otherwise report the bug with its traceback. If the alarm stays, restart the
+            that hangs, look at `dmesg`. Otherwise report the bug with its traceback. If the alarm persists, restart the
             node.
             """,
-        ends="as that list says",
+        ends="as described for each case",
     ),
     AlarmKind(
         "backup",
@@ -444,7 +447,7 @@ _DISKS_AND_DATA: Final = (
             running.
             """,
         remedy="""
-            Start the voters that are down. If the alarm stays, run `raftcluster verify`, and [decide which node is
+            Start the voters that are down. If the alarm persists, run `raftcluster verify`, and [decide which node is
             right](../cluster/repair.md#no-majority-shows-which-node-is-right).
             """,
         ends="when the tables agree, or a majority shows which member differs",
@@ -519,7 +522,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
             cannot connect.
             """,
         remedy="""
-            Set the clocks right. If the date of the certificates is wrong, the leader renews them once a majority of
+            Correct the clocks. If the date of the certificates is wrong, the leader renews them once a majority of
             the voters runs.
             """,
         ends="when the node has a valid certificate",
@@ -600,7 +603,7 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "mark",
         meaning="""
-            A host could not write its [marker file](../cluster/roster.md#the-marker-file), which lies outside the data
+            A host could not write its [marker file](../cluster/roster.md#the-marker-file), which is outside the data
             directory and says that the host is a member. If the host ever starts without its data, it could found a
             second cluster.
             """,
@@ -610,8 +613,8 @@ _FORMING_AND_SETTINGS: Final = (
     AlarmKind(
         "variables",
         meaning="""
-            An environment variable for `raftcluster serve` does not have the effect that you probably meant. The text
-            says why:
+            An environment variable for `raftcluster serve` does not have the effect that you probably intended. The
+            text says why:
 
             * Its name is misspelled. The text has the likely spelling.
             * `RAFTCLUSTER_EXTENSION` is neither yes nor no.
@@ -629,8 +632,8 @@ _FORMING_AND_SETTINGS: Final = (
             `config.apply` has failed, in the node or in a worker.
             """,
         remedy="""
-            Correct the value, or fix the cause that the text names. The node or the worker tries again by itself. If a
-            worker ends, the node forgets its error within three minutes.
+            Correct the value, or fix the cause that the text names. The node or the worker retries automatically. If a
+            worker exits, the node forgets its error within three minutes.
             """,
         ends="when the value is in effect",
     ),
@@ -669,7 +672,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
             """,
         remedy="""
             Look at that member's status and log. Then check the disks, the network and the load of the members. If they
-            are slow by nature, allow more time with `raftcluster serve --deadline`.
+            are inherently slow, allow more time with `raftcluster serve --deadline`.
             """,
         ends="30 s after the share of such checks has fallen below a tenth",
     ),
@@ -696,10 +699,10 @@ _GREYLISTING_AND_POSTFIX: Final = (
             text names the list and the fault.
             """,
         remedy="""
-            Check the list's name in the greylist setting `dnsbl`, or take the list out of that setting. Some lists
+            Check the list's name in the greylist setting `dnsbl`, or remove the list from that setting. Some lists
             refuse queries that come through a public resolver: use a resolver of your own for them.
             """,
-        ends="when the list passes the node's test, or is out of the setting",
+        ends="when the list passes the node's test, or is removed from the setting",
     ),
     AlarmKind(
         "postfix",
@@ -729,7 +732,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
         "maillog",
         short_remedy=(
             "check that the disk of that host works and has free space, and that the node may write to the folder "
-            "maillog/ in its data directory; if the alarm stays, restart the node"
+            "maillog/ in its data directory; if the alarm persists, restart the node"
         ),
         meaning="""
             A node cannot write its [mail log](../mail/mail-log.md), a write has not returned for 30 s, or the node may
@@ -737,7 +740,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
             """,
         remedy="""
             Check that the disk of that host works and has free space, and that the node may write to the folder
-            `maillog/` in its data directory. If the alarm stays, restart the node.
+            `maillog/` in its data directory. If the alarm persists, restart the node.
             """,
         ends="when the node has written its mail log again; after a failed disk, only with a restart",
     ),
@@ -747,7 +750,7 @@ _GREYLISTING_AND_POSTFIX: Final = (
             For a minute, a node has been unable to export its [mail log](../mail/mail-log.md), or the destination has
             accepted nothing. The text names the destination and the error.
             """,
-        remedy="Check that the destination runs, and that this host can reach it.",
+        remedy="Check that the destination is running, and that this host can reach it.",
         ends="when the destination accepts entries again, or the export is turned off",
     ),
 )
@@ -770,7 +773,7 @@ _SHARED_TABLES: Final = (
             """,
         remedy="""
             Store the missing table, or correct [the way Postfix names it](../mail/shared-tables.md#names-and-types).
-            The text says which table is concerned.
+            The text says which table is affected.
             """,
         ends="when Postfix names only tables that it can use",
     ),
@@ -788,7 +791,7 @@ _QUARANTINE: Final = (
             `raftcluster quarantine settings when_full=evict`, which lets the cluster delete the oldest messages to make
             room. If the text says that the disk is nearly full, free space there.
             """,
-        ends="when the quarantine takes mail again, and is below 90 % of its limits or makes room by eviction",
+        ends="when the quarantine accepts mail again, and is below 90 % of its limits or makes room by eviction",
     ),
     AlarmKind(
         "quarantine-loop",
@@ -865,7 +868,7 @@ _YOUR_OWN_PROGRAM: Final = (
         meaning="""
             Within the last minute, the node has refused a worker's connection, because it has no more [open
             files](limits.md#open-files) to spare. The calls of that worker fail, and its checks follow the setting
-            `on_unavailable`. The node itself and the other workers go on.
+            `on_unavailable`. The node itself and the other workers keep running.
             """,
         remedy="""
             Raise the hard limit on open files of the node's process, with `LimitNOFILE=` in its systemd unit or with
@@ -876,8 +879,8 @@ _YOUR_OWN_PROGRAM: Final = (
     AlarmKind(
         "features",
         meaning="""
-            The cluster was restored from a backup whose data needs certain features, and your program has not said that
-            it supports them.
+            The cluster was restored from a backup whose data needs certain features, and your program has not declared
+            that it supports them.
             """,
         remedy="""
             Name the features that your program supports with `features=[...]`, or name the program with `--app`.

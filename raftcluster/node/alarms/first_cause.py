@@ -74,7 +74,7 @@ def _complete_roster(situation: Situation, absent: Sequence[str]) -> Step:
     """Return the next step for a cluster that is still waiting for the roster's `absent` voters to join."""
     me = situation.me
     name, *others = absent
-    cause = f"the cluster is not formed yet, because {name} is on the list of peers, but does not ask to join"
+    cause = f"the cluster is not formed yet, because {name} is on the list of peers, but is not asking to join"
     alternatives = [
         Alternative([situation.launcher.start(name)], [Condition("stopped", name)]),
         Alternative([look_at(name)], [Condition("not-stopped", name)]),

@@ -97,7 +97,7 @@ def _not_ready_warning(status: NodeStatus) -> list[ClusterAlarm]:
     if not reason or alarmed_reason(status):
         return []
     name = status["name"]
-    remedy = f"this is normal for a moment after a start; if it lasts, look at the log of {name}"
+    remedy = f"this is normal for a moment after startup; if it persists, check the log of {name}"
     return [ClusterAlarm("not-ready", name, f"{name} is not ready: {reason}", remedy)]
 
 

@@ -282,7 +282,7 @@ class AlarmMonitor(Background):
             self._directory.write(FILE, json.dumps(content).encode())
             self._saved = ledger
         except RaftclusterError as error:  # The peers have the ledger, too.
-            log.debug("%s is not saved: %s", FILE, error)
+            log.debug("cannot save %s: %s", FILE, error)
 
     def _read(self) -> list[AlarmChange]:
         """Return the changes in the stored ledger, or none if the file is missing or unusable."""

@@ -43,7 +43,7 @@ def open_firewall(me: str, obstacles: Sequence[Obstacle]) -> Step:
 def restore_names(me: str, unresolved: Mapping[str, str]) -> Step:
     """Return the step for host names that do not resolve. `unresolved` maps each to the name of its member."""
     names = ", ".join(sorted(unresolved))
-    alternatives = [Alternative([HostCommand(me, "repair", f"correct DNS or /etc/hosts, so that they have {names}")])]
+    alternatives = [Alternative([HostCommand(me, "repair", f"correct DNS or /etc/hosts, to resolve {names}")])]
     for host, member in sorted(unresolved.items()):
         # The name may have been deleted along with its host. Only the operator can know that, and must confirm it.
         enter = HostCommand(me, "repair", f"enter the last address of {host} in /etc/hosts, and run this command again")
@@ -60,7 +60,7 @@ def announce_address(launcher: Launcher, me: str, lost: LostAddress) -> Step:
         return simple_step("address-changed", cause, give_back)
     if host != lost.former:
         rename = HostCommand(
-            me, "repair", f"let the name {host} lead to {lost.present}, in DNS or in /etc/hosts of all"
+            me, "repair", f"point the name {host} to {lost.present}, in DNS or in /etc/hosts on all hosts"
         )
         return simple_step("address-changed", cause, rename)
     address = sockets.text((lost.present, port))

@@ -26,7 +26,7 @@ log = logging.getLogger("raftcluster.web")
 
 CERTIFICATE: Final = "web/certificate.pem"
 KEY: Final = "web/key.pem"
-_REMEDY: Final = "give a certificate and its unencrypted key as PEM, or remove both files and restart"
+_REMEDY: Final = "provide a certificate and its unencrypted key in PEM format, or remove both files and restart"
 
 
 class WebCertificate:

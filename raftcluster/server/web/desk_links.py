@@ -122,7 +122,7 @@ def _remove_invalid(node: CoreNode, author: str) -> None:
         ended = [key for key in node.config.keys(PREFIX) if _read(node, key) is None]
         _delete(node, ended, author, "these links of the help desk have ended")
     except RaftclusterError as error:
-        log.info("help desk: the links that have ended are not removed yet: %s", error)
+        log.info("help desk: cannot remove the invalid links yet: %s", error)
 
 
 def _delete(node: CoreNode, keys: list[str], author: str, reason: str) -> None:

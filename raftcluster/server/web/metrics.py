@@ -50,11 +50,11 @@ class _Scrape:
         alarms = {(each.code, each.subject, each.level): 1 for each in health.alarms}
         days = status.get("certificate_days")
         yield metric("build_info", "The program that runs the node.", product, "product")
-        yield metric("health", "As raftcluster health: 0 ok, 1 warning, 2 critical.", health.exit_code)
+        yield metric("health", "The result of raftcluster health: 0 ok, 1 warning, 2 critical.", health.exit_code)
         yield metric("alarm", "1 for each current alarm of the cluster.", alarms, "alarm", "subject", "level")
         yield metric("ready", "1 if /ready succeeds.", not obstacle(status))
-        yield metric("has_leader", "1 if the node leads or is linked to the leader.", has_leader(status))
-        yield metric("is_leader", "1 if the node leads.", status["role"] == "leader")
+        yield metric("has_leader", "1 if the node is the leader or is linked to it.", has_leader(status))
+        yield metric("is_leader", "1 if the node is the leader.", status["role"] == "leader")
         yield metric("term", "The Raft term, which rises with each election.", status["term"])
         yield metric("commit_index", "The last log entry known to be committed.", status["commit_index"])
         yield metric("applied_index", "The last applied log entry.", status["applied_index"])
@@ -62,7 +62,7 @@ class _Scrape:
         yield metric("config_revision", "The revision of the configuration.", status["config_revision"])
         yield metric(
             "storage_ok",
-            "0 if the disk is full, hangs or has failed.",
+            "0 if the disk is full, hung or has failed.",
             status["storage"] == "ok" and "storage" not in status["alarms"],
         )
         yield metric("disk_free_bytes", "Free space for the data directory.", disk.free_bytes if disk else None)
@@ -70,7 +70,9 @@ class _Scrape:
             "disk_size_bytes", "The size of the data directory's file system.", disk.total_bytes if disk else None
         )
         yield metric(
-            "certificate_remaining_seconds", "Until certificates expire, in whole days.", days and days * 86_400
+            "certificate_remaining_seconds",
+            "Time until the certificates expire, rounded to whole days.",
+            days and days * 86_400,
         )
 
     def _of_members(self) -> Iterator[Metric]:
@@ -83,9 +85,9 @@ class _Scrape:
         yield self._metric("member_is_observer", "1 for each member that never votes.", observers, "member")
         columns: list[tuple[str, str, Literal["linked", "round_trip", "trails_by", "clock_skew"]]] = [
             ("member_linked", "1 if the node has a link to the member.", "linked"),
-            ("member_round_trip_seconds", "The last ping on the link.", "round_trip"),
+            ("member_round_trip_seconds", "The round-trip time of the last ping on the link.", "round_trip"),
             ("member_lag_entries", "Log entries that the member lacks; known to the leader.", "trails_by"),
-            ("member_clock_skew_seconds", "The member's clock less the median; known to the leader.", "clock_skew"),
+            ("member_clock_skew_seconds", "The member's clock minus the median; known to the leader.", "clock_skew"),
         ]
         for name, text, key in columns:
             yield self._metric(name, text, {row["name"]: row[key] for row in rows}, "member")

@@ -80,11 +80,11 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
         files = part_files(extension.name, parts[extension.name])
         for path, route in [*files.items(), *extension.routes().items()]:
             if path in found:
-                text = f"the extension {extension.name} serves {path}, which exists already"
-                raise Rejected(text, subject=path, remedy=f"begin the path with /{extension.name}/")
+                text = f"the extension {extension.name} serves {path}, which already exists"
+                raise Rejected(text, subject=path, remedy=f"prefix the path with /{extension.name}/")
             if not path.startswith("/") or path.endswith("/"):
-                text = f"the extension {extension.name} serves {path}, which no request can ask for"
-                raise Rejected(text, subject=path, remedy="begin the path with a slash, and end it without one")
+                text = f"the extension {extension.name} serves {path}, which is not a valid path"
+                raise Rejected(text, subject=path, remedy="the path must start with a slash, and must not end with one")
             found[path] = route
     return found
 

@@ -86,7 +86,7 @@ def open_listener(address: tuple[str, int]) -> sockets.Socket:
     try:
         return sockets.listen(address, "--web")
     except AddressInUse as error:
-        raise AddressInUse(error.message, subject=error.subject, remedy="choose another with --web") from error
+        raise AddressInUse(error.message, subject=error.subject, remedy="choose another address with --web") from error
 
 
 def serve(application: Application, listener: sockets.Socket, context: tls.Context) -> BoundedServer:

@@ -57,10 +57,10 @@ def issue(
         if not node.has_mail:
             raise without_mail(node.facts["cluster"], "help desk")
         if metrics:
-            raise invalid("desk", desk, "a token is for the metrics or for the help desk: issue two")
+            raise invalid("desk", desk, "a token cannot be for both metrics and the help desk: issue two")
         if not (type(desk) is str and desk.strip() and desk.isprintable() and len(desk) <= DESK_NAME_CHARACTERS):
             raise invalid("desk", desk, f"give the holder's name, in 1 to {DESK_NAME_CHARACTERS} characters")
-        assert expires is not None, "only a token for metrics is valid for ever"
+        assert expires is not None, "only a token for metrics is valid forever"
         name = desk.strip()
         try:
             return {**desk_links.issue(node, name, expires, author), "expires": expires}

@@ -46,7 +46,7 @@ function showSummary(own, members) {
     return showHeadline("critical", linked < quorum ? "No quorum" : "No leader", detail);
   }
   const level = Math.max(worst(overview.alarms), members.every((each) => ["up", "older"].includes(each.state)) ? 0 : 1);
-  const spare = linked > quorum ? `${linked - quorum} may fail` : "the next failure ends the quorum";
+  const spare = linked > quorum ? `${linked - quorum} may fail` : "one more failure loses the quorum";
   const headline = ["All is well", "Working, but needs attention", "Needs attention now"][level];
   const observers = members.filter(isObserver);
   const observing = observers.length ? ` ${observersLinked(observers)}.` : "";
