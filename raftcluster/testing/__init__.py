@@ -9,7 +9,7 @@ The entry point is `cluster.py`. `node.py` provides control over a single node, 
 replicas differ at the end of a test. The `raft_cluster` fixture is in `raftcluster.pytest_plugin`.
 
 To detect nondeterminism, `replay.py` passes the commands captured by `recording` to a `replayer` in another process.
-That process shifts its `clocks`, and rebuilds the state machines from `recipes`, or from the `definitions` in a script.
+That process shifts its clocks, and rebuilds the state machines from `recipes`, or from the `definitions` in a script.
 """
 
 from typing import TYPE_CHECKING, Final

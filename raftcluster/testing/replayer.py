@@ -6,16 +6,20 @@ than our own. One deviating command therefore does not cause later ones to devia
 
 from __future__ import annotations
 
+import ctypes
+import gc
 import os
+import time
+from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, date, datetime
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.machine import StateMachine, Tables
 from raftcluster.storage.overlay import Overlay
 from raftcluster.storage.tables import LmdbTableStore
-from raftcluster.testing.clocks import move_clocks
 from raftcluster.testing.recipes import Recipe, make_machine
 from raftcluster.testing.recording import MachineCall, NotingTables, Writes, perform
 
@@ -52,8 +56,8 @@ def _read_job(file: Path) -> tuple[list[MachineCall], int]:
     plain_recipes, rows, first = _read(file)
     recipes = [Recipe(name, tuple(tables), *others) for name, tables, *others in plain_recipes]
     calls = [
-        MachineCall(recipes[number], command, time, result, _from_plain(writes), is_kept)
-        for number, command, time, result, writes, is_kept in rows
+        MachineCall(recipes[number], command, cluster_time, result, _from_plain(writes), is_kept)
+        for number, command, cluster_time, result, writes, is_kept in rows
     ]
     return calls, first
 
@@ -87,7 +91,7 @@ def main(job: Path, answer: Path, seconds_ahead: int) -> None:
     """Run `job` with the clocks advanced by `seconds_ahead`, write the results to `answer`, and exit the process."""
     calls, first = _read_job(job)
     empty_store = LmdbTableStore(answer.with_suffix(".tables"))
-    move_clocks(seconds_ahead)
+    _move_clocks(seconds_ahead)
     _write_answer(answer, _replay(calls, first, Overlay(empty_store)))
     os._exit(0)  # The application's modules may have started threads or registered exit handlers.
 
@@ -133,3 +137,43 @@ def _write(writes: Writes, tables: Tables) -> None:
             tables.delete(table, key)
         else:
             tables.put(table, key, value)
+
+
+def _move_clocks(seconds: int) -> None:
+    """Advance the `time` and `datetime` clocks by `seconds`, for all modules imported afterward.
+
+    This is irreversible, so only a replay process does it.
+    """
+    for name in ("time", "monotonic", "perf_counter"):
+        setattr(time, name, _ahead(getattr(time, name), seconds))
+        setattr(time, f"{name}_ns", _ahead(getattr(time, f"{name}_ns"), seconds * 10**9))
+
+    # Called without an argument, these functions would read the system clock directly.
+    for name in ("localtime", "gmtime", "ctime"):
+        setattr(time, name, _now_by_default(getattr(time, name)))
+    time.strftime = _local_time_by_default(time.strftime)
+    _replace_method(date, "today", lambda kind: kind.fromtimestamp(time.time()))
+    _replace_method(datetime, "now", lambda kind, tz=None: kind.fromtimestamp(time.time(), tz))
+    _replace_method(datetime, "utcnow", lambda kind: kind.fromtimestamp(time.time(), UTC).replace(tzinfo=None))
+
+
+def _ahead(clock: Callable[[], float], by: int) -> Callable[[], float]:
+    return lambda: clock() + by
+
+
+def _now_by_default(convert: Callable[[float], object]) -> Callable[..., object]:
+    return lambda seconds=None: convert(time.time() if seconds is None else seconds)
+
+
+def _local_time_by_default(strftime: Callable[..., str]) -> Callable[..., str]:
+    return lambda text, moment=None: strftime(text, time.localtime() if moment is None else moment)
+
+
+def _replace_method(kind: type, name: str, function: Callable[..., Any]) -> None:
+    """Replace a class method of a built-in type, which does not allow attribute assignment.
+
+    Substituting a subclass would not work, because a value's encoding depends on its exact class.
+    """
+    (attributes,) = gc.get_referents(vars(kind))
+    attributes[name] = classmethod(function)
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
