@@ -1,4 +1,4 @@
-"""The audit trail of configuration changes, which also produces their events."""
+"""The audit trail of configuration changes, which is also the source of the `config-changed` events."""
 
 from __future__ import annotations
 

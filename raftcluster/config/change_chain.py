@@ -132,7 +132,7 @@ def _check_version(tables: ReadTables, name: bytes, stamp: bytes, number: int, e
 
 
 def _prove_rows(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
-    """Verify that each row of `history` and `values` was created by a change."""
+    """Verify the next rows of `history` and `values`: each must have been created by a recorded change."""
     dropped = NUMBER.pack(read_number(tables, DROPPED))
     keys_of: dict[bytes, set[str]] = {}  # cache by revision, since many rows share one
     for table, mark in ((HISTORY, b"h"), (VALUES, b"v")):

@@ -77,7 +77,7 @@ from raftcluster.machine import ReadTables, Tables
 CONFIG_CHANGES: Final = 100_000
 """Maximum number of key changes retained in the `changes` table, which lists them by revision with their digests."""
 CONFIG_REPORTS: Final = 128
-"""Maximum number of progress reports kept, several times the number of members. The oldest is evicted."""
+"""Maximum number of `ApplyReport`s kept, several times the number of members. On overflow, the oldest is evicted."""
 HISTORY_BYTES: Final = 16 * MIB
 """Maximum total size of a key's retained versions. It bounds how long reading them can delay the next log entry."""
 
@@ -99,15 +99,15 @@ FEATURES: Final = FeatureTable({PIECES_FEATURE: ["config command piece"]})
 PLAIN, DELETED, BLOB = range(3)
 """The kinds of version: an inline value, a deletion, or a reference to a large value."""
 LAST: Final = b"revision"
-"""In `state`: the newest revision."""
+"""Key in the `state` table for the newest revision."""
 HEAD: Final = b"head"
-"""In `state`: the digest of the newest change."""
+"""Key in the `state` table for the digest of the newest change."""
 DROPPED: Final = b"dropped"
-"""In `state`: the newest revision that was dropped from `changes`."""
+"""Key in the `state` table for the newest revision that was dropped from `changes`."""
 LISTED: Final = b"listed"
-"""In `state`: the number of key changes that are retained in `changes`."""
+"""Key in the `state` table for the number of key changes that are retained in `changes`."""
 FORGOTTEN: Final = b"forgotten"
-"""In `state`: the greatest revision that was dropped from a history or from `changes`."""
+"""Key in the `state` table for the highest revision that was dropped from a key's history or from `changes`."""
 NO_DIGEST: Final = bytes(blobs.DIGEST_BYTES)
 """The digest that stands in for the predecessor of the first change."""
 _END: Final = b"\xff"  # greater than any character of a key
@@ -479,7 +479,7 @@ def _transact(
 
 
 def _check_size(tables: ReadTables, changes: list[Value]) -> None:
-    """Raise `Rejected` if the values would take too long to apply."""
+    """Raise `Rejected` if a transaction's values are so large that applying it would take too long."""
     size = items = 0
     for change in changes:
         match change:
@@ -558,7 +558,10 @@ def _trim(tables: Tables, name: bytes) -> None:
 
 
 def _append_change(tables: Tables, revision: int, time: int, changed: list[Value]) -> None:
-    """Record the changes [key, number, digest of the version], and drop the oldest ones beyond `CONFIG_CHANGES`."""
+    """Append a revision to the `changes` table, and drop the oldest revisions beyond `CONFIG_CHANGES` key changes.
+
+    `changed` has a [key, number, digest of the version] for each changed key.
+    """
     stamp = NUMBER.pack(revision)
     row = codec.pack([tables.get(STATE, HEAD) or NO_DIGEST, time, changed])
     tables.put(CHANGES, stamp, row)

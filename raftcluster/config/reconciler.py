@@ -150,7 +150,10 @@ class ConfigReconciler(Background):
         self._wake.set()
 
     def report_for_workers(self, progress: Callable[[], tuple[int, str]]) -> None:
-        """Report the workers' revision and problem, as returned by `progress`, unless this process has callbacks."""
+        """Publish the progress of the node's workers, if this process has no callbacks of its own.
+
+        `progress` returns the revision that the workers have applied, and their problem.
+        """
         self._progress_of_workers = progress
         self.start()
         self._wake.set()

@@ -30,7 +30,7 @@ NEW_NAME_REMEDY: Final = (
 CONFIRM_SECONDS: Final = 2.0
 """Timeout for the linearizable read that confirms that the cluster has a newer type than this process."""
 _VERSION_TITLE: Final = re.compile(r"version (\d{1,10}) of the type", re.ASCII)
-"""Pattern of the title that holds the application's version, if a schema is stored under a different number."""
+"""Pattern of the schema title that holds the application's version when it differs from the stored version number."""
 _DECIMAL_PATTERN: Final = "^(?!^[-+.]*$)"
 """Start of the pattern with which some versions of pydantic describe a `Decimal`."""
 _DROPPED: Final = "only an earlier version has this field"
@@ -38,7 +38,7 @@ _DROPPED: Final = "only an earlier version has this field"
 _REMARKS: Final = ("title", "description", "default", "examples", "deprecated")
 """Annotation keywords, which do not affect validation."""
 _LEFT_TO_THE_TYPE: Final = ("uniqueItems", "writeOnly", "readOnly")
-"""Keywords that the nodes neither support nor need. A set, for example, drops duplicates when it is loaded."""
+"""JSON Schema keywords that the nodes neither support nor need. A set, for example, drops duplicates when loaded."""
 
 log = logging.getLogger("raftcluster.config")
 
@@ -105,11 +105,11 @@ def version_of(schema: Schema) -> int:
 
 
 def _successor(known: Schema | None, prefix: str, version: int, document: dict[str, Value]) -> Schema:
-    """Return the schema to propose for a version of a type.
+    """Return the schema to propose for `version` of a type, given the currently stored schema `known`.
 
-    The state machine accepts only increasing numbers. Once a type has been unregistered, these run ahead of the
-    application's versions, and the title holds the real version. For example, after registering 1 and 2, unregistering,
-    and registering 1 again, the number is 4.
+    The state machine accepts only increasing version numbers. Once a type has been unregistered, the stored numbers run
+    ahead of the application's versions, and the title holds the real version. For example, after registering 1 and 2,
+    unregistering, and registering 1 again, the stored number is 4.
     """
     number = version
     if known is not None:

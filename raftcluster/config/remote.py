@@ -94,7 +94,10 @@ class RemoteConfig(ApiPart):
     """Remote proxy for `Node.config`."""
 
     def _type_checked(self, arguments: dict[str, Any]) -> dict[str, Value]:
-        """Check the arguments of `set`, `delete` or `transact` against the registered types, and add a deadline."""
+        """Check the arguments of `set`, `delete` or `transact` against the registered types.
+
+        Returns the arguments to send, with the deadline adjusted if necessary.
+        """
         if "changes" in arguments:
             changes = arguments["changes"]
         else:

@@ -48,7 +48,10 @@ ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
 _CLUSTER: Final = ""
 """Placeholder node name for the cluster-wide values."""
 _Layers = dict[str, dict[str, Value]]
-"""The values below one prefix, by node and then by field: overrides, and the cluster's values under `_CLUSTER`."""
+"""The values below one prefix, by node name and then by field.
+
+Each node has its overrides, and `_CLUSTER` has the cluster-wide values.
+"""
 
 log = logging.getLogger("raftcluster.config")
 
@@ -348,7 +351,7 @@ def _annotations(model: Any) -> dict[str, Any]:
 
 
 def parsed_fields(model: Any) -> list[str]:
-    """Return the fields with a type such as `date`, which a schema can describe only as a string."""
+    """Return the names of the fields with a type such as `date`, which a schema can describe only as a string."""
     found = []
     for name, annotation in _annotations(model).items():
         keyed = _keyed_dict(annotation)

@@ -1,4 +1,4 @@
-"""Upload of large values ahead of the change that sets them. See `blobs`."""
+"""Upload of large configuration values, which precedes the change that assigns them to keys. See `blobs`."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ class Upload:
             self._sighted_at = now
 
     def _enable_pieces(self) -> bool:
-        """Return whether parts can be sent in pieces, first requesting that feature if the link is clearly slow.
+        """Return whether parts can be sent in smaller pieces. If the link is clearly slow, request that feature first.
 
         Enabling the feature rules out a downgrade, so it is requested only on firm evidence.
         """

@@ -1,4 +1,4 @@
-"""The configuration API in a worker, including the methods that accept a type or callback and so run locally."""
+"""The configuration API of a worker. Methods that accept a type or a callback run in the worker itself."""
 
 from __future__ import annotations
 

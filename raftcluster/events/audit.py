@@ -45,7 +45,7 @@ class Audited:
 
 
 class TrailStep(NamedTuple):
-    """A step that advances through an audit trail, with the event that a node records for it."""
+    """One step through an audit trail: the change number that it advances to, and the event to record, if any."""
 
     number: int
     """The number of the last change that this step covers."""

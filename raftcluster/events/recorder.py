@@ -77,7 +77,7 @@ class Recorder:
     def retry(self) -> None:
         """Try again to write the buffered events.
 
-        Events are rare, so leaving this until the next one is recorded could take too long.
+        Recording the next event would also write them, but events are rare, so that could take too long.
         """
         with self._lock, suppress(Exception):
             self._write_unwritten()

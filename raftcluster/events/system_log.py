@@ -54,7 +54,7 @@ class SystemLog:
     journal: str | None = JOURNAL
     syslog: str | None = SYSLOG
     is_retried: bool = False
-    """Whether the caller retries. If so, failures to send are not logged, and events may arrive late."""
+    """Whether the caller retries failed sends. If so, failures are not logged, and events may arrive late."""
     facility: int = FACILITY
 
     def system(self) -> str:

@@ -226,7 +226,7 @@ class Lease:
         return self._entered(self.acquire())
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
-        """Release the lease. If it is `strict` and was lost, raise `LeaseLost`, unless the block has raised."""
+        """Release the lease. Raise `LeaseLost` if a `strict` lease was lost and the block raised no other error."""
         loss = self._loss_to_raise()
         self.release()
         if loss is not None and kind is None:
@@ -260,7 +260,7 @@ class Lease:
         return self._entered(await self.aacquire())
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
-        """Release the lease. If it is `strict` and was lost, raise `LeaseLost`, unless the block has raised."""
+        """Release the lease. Raise `LeaseLost` if a `strict` lease was lost and the block raised no other error."""
         loss = self._loss_to_raise()
         await self.arelease()
         if loss is not None and kind is None:
@@ -344,7 +344,7 @@ class Lease:
         return Outlook(free=1) if lease is None or lease.ends <= now else Outlook(0, (lease.ends - now) / 1000)
 
     def _attempt(self, is_repeated: bool) -> bool:
-        """Request the lease once, and return whether it is now held. An unusable grant is released."""
+        """Request the lease once, and return whether it is now held. A grant that cannot be used is released again."""
         try:
             token = self._ask(self._request(is_repeated))
         except Rejected as error:

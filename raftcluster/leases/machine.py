@@ -141,7 +141,7 @@ class LeaseMachine(GatedMachine):
 
 
 def skip_tokens(tables: Tables, lost_ms: int) -> None:
-    """Advance the fencing token past any that the former cluster may have issued, after a restore or recovery.
+    """After a restore or recovery, advance the fencing token past any that the former cluster may have issued.
 
     `lost_ms` is the time since the state in these tables was current. One token is skipped per millisecond, plus a
     margin for clock skew. A backup that is restored a second time therefore also skips the tokens issued after its

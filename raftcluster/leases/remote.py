@@ -35,7 +35,10 @@ class WorkerLeaseHost:
         self.aquery = worker.aquery
 
     def detach(self) -> None:
-        """Reject all further calls, so that a forked child cannot release its parent's leases on leaving a `with`."""
+        """Reject all further calls. Used in a forked child.
+
+        The child could otherwise release its parent's leases when it leaves a `with` block.
+        """
 
         def refuse(*_: object, **__: object) -> NoReturn:
             text = "this lease was made in another process and this is a fork of it"

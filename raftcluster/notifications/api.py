@@ -198,7 +198,7 @@ class Notifications:
 
     @draws_one_id
     def seek(self, consumer: str, position: int) -> None:
-        """Make the next subscription of `consumer` start after `position`. This may move it forward or backward."""
+        """Move the stored position of `consumer` forward or backward, so that it next resumes after `position`."""
         check_consumer(consumer)
         check_position(position)
         self._host.propose(NAME, ["seek", consumer, position])

@@ -109,7 +109,7 @@ def keep_first(command: Value, calls: int) -> None:
 
 
 def add_defaults(command: Value, defaults: Arguments) -> None:
-    """Fill in the arguments that each call in `command` lacks from `defaults`."""
+    """Add `defaults` in place to each call in `command`, for the arguments that the call omits."""
     command[1] = _to_groups([{**defaults, **given} for given in calls_in(command)])
 
 
@@ -129,7 +129,7 @@ def _well_formed(groups: list[Value]) -> Iterator[tuple[int, dict[str, list[Valu
 
 
 def _decoded(encoding: Encoding, column: list[Value]) -> Iterable[Any]:
-    """Return the arguments for one parameter. Decoding may raise, so it is done lazily, call by call."""
+    """Return the decoded arguments for one parameter. Decoding may raise, so it is done lazily, call by call."""
     return column if encoding.scalars.issuperset(map(type, column)) else map(encoding.decode, column)
 
 

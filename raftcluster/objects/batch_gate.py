@@ -26,7 +26,7 @@ class EnableFeature(Protocol):
 
 
 class BatchGate:
-    """Holds a node's batches until the node sees that the feature is enabled. Other commands are not delayed.
+    """Holds a node's batches until the cluster has enabled the batch feature. Other commands are not delayed.
 
     Thread-safe. The thread `raftcluster-batches` runs while any batches are held.
     """
@@ -43,7 +43,10 @@ class BatchGate:
         self._lock = threading.RLock()  # Reentrant, because a signal handler may make a nested call.
 
     def submit(self, proposal: Proposal, then: Submit) -> None:
-        """Pass the batch to `then` as soon as the feature is enabled. Raise `Unavailable` if too many are held."""
+        """Pass the batch to the callback `then` as soon as the batch feature is enabled.
+
+        Raises `Unavailable` if too many batches are held.
+        """
         with self._lock:
             if not self._is_open:
                 if len(self._held) >= limits.PENDING_COMMANDS:
@@ -82,7 +85,11 @@ class BatchGate:
             return not self._is_open
 
     def _refuse_ended(self, error: RaftclusterError) -> bool:
-        """Fail the batches that cannot wait for another attempt. Return whether any are still held."""
+        """Handle a failed attempt to enable the feature, and return whether any batches are still held.
+
+        After `feature-missing`, only the batches that would miss their deadline in another attempt fail. After any
+        other `error`, all do.
+        """
         is_missing = error.code == "feature-missing"
         next_answer = time.monotonic() + ATTEMPT_SECONDS
         with self._lock:

@@ -91,7 +91,7 @@ class Catalog:
         return ", ".join(names) if len(names) < len(self.members) else ""
 
     def _is_compatible(self, announcement: Announcement) -> bool:
-        """Return whether each announced version has everything that is enabled for it."""
+        """Return whether each announced class version has all the commands and tables that are enabled for it."""
         return all(
             self.enabled.get(version, {}).items() <= signatures.items()
             for version, signatures in announcement.versions.items()

@@ -14,9 +14,10 @@ from raftcluster.objects.rows import ObjectRows, table_prefix
 
 
 class ChangeCursor:
-    """An `AwaitedCursor` over the changes after the number `since`. Each is a dict of `number`, `key` and `row`.
+    """An `AwaitedCursor` over a table's changes, starting after the change number `since`.
 
-    The cursor retries if the node does not respond in time, for example while it replays its log after a restart.
+    Each change is a dict with the keys `number`, `key` and `row`. The cursor retries if the node does not respond in
+    time, for example while it replays its log after a restart.
     """
 
     def __init__(self, host: Host, machine: str, table: str, since: int) -> None:

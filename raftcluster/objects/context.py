@@ -89,11 +89,14 @@ class Context(Protocol):
         """The asyncio version of `follow`, for `async for`."""
 
     def writable(self, subject: str) -> ObjectRows:
-        """Return the rows for writing. Outside a command, raise `Rejected` with `subject` in the message."""
+        """Return the object's rows for writing. Outside a command, raise `Rejected` with `subject` in the message."""
 
 
 class Frame(ObjectRows):
-    """The `Context` of `self` in a command. Rejects anything that would wait. Used only on the tick thread."""
+    """The `Context` of `self` in a command, which accesses the node's tables directly.
+
+    It rejects any operation that would wait. Used only on the tick thread.
+    """
 
     __slots__ = ("_calls", "_overflow", "pack_scalar")
 
@@ -143,9 +146,10 @@ class Frame(ObjectRows):
         self._calls.append(method)
 
     def _end_call(self) -> None:
-        """Record the end of the innermost call. After an overflow, a recursive call fails even if it caught the error.
+        """Record the end of the innermost call, and raise any pending `RecursionError` again.
 
-        The depth at which the stack overflows may differ between nodes, so no result or write may depend on it.
+        A recursive call thus fails even if it caught the error. The depth at which the stack overflows may differ
+        between nodes, so no result or write may depend on it.
         """
         self._calls.pop()
         overflow = self._overflow

@@ -27,7 +27,10 @@ _CONSTANTS: Final = (
     *(collections.OrderedDict, collections.Counter, collections.defaultdict),
     *(date, datetime, timedelta, UTC, Decimal, UUID),
 )
-"""Objects that yield equal values for equal arguments. Their attributes, such as `datetime.now`, may not."""
+"""Constants, and constructors that return equal values for equal arguments.
+
+Their attributes, such as `datetime.now`, do not count as constant.
+"""
 
 
 def varying_fields(kind: Any) -> frozenset[str]:

@@ -46,11 +46,11 @@ class Note(NamedTuple):
     therefore must not drop the field, even if it is listed in `spare`.
     """
     spare: list[str]
-    """The names of the fields that have their default values, and of the keys that a typed dict omits."""
+    """The fields that have their default values or that a typed dict omits. Dropping them loses no data."""
 
 
 def can_change(encoding: Encoding) -> bool:
-    """Return whether this encoding might alter a value from another version. If not, it needs no check."""
+    """Return whether decoding with `encoding` might silently alter a value from another version of the class."""
     return encoding.fields is not None or not set(re.findall(r"\w+|\{", encoding.text)) <= _EXACT_WORDS
 
 

@@ -1,4 +1,4 @@
-"""Validation of a table's keys against their declared type, and conversion to and from the bytes of `keys`.
+"""Validation of a table's keys against their declared type, and their conversion to and from bytes (see `keys`).
 
 Strings, numbers and tuples of these need no declaration. Every other type does: release 0.2 rejects such a key in an
 untyped table, and all nodes must produce the same result for a command.

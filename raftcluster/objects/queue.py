@@ -66,7 +66,7 @@ Only an item that has grown through `upgrade=` can exceed it.
 
 
 class QueueFull(Rejected):
-    """`Queue.put` or `Queue.schedule` added nothing, because the queue has reached its `bound`."""
+    """Raised by `Queue.put` and `Queue.schedule` if the queue has reached its `bound`. Nothing was added."""
 
     code = "queue-full"
 
@@ -125,7 +125,7 @@ class _Limit:
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
-    """An attempt that has ended, so that its consumer can no longer change the item.
+    """Record that an attempt has ended, after which its consumer can no longer change the item.
 
     The field names are stored, so they must not change.
     """
@@ -537,7 +537,10 @@ class Queue(Replicated, Generic[V]):
 
     @read
     def __outlook(self) -> tuple[int, float]:
-        """Return the fields of an `Outlook`: roughly how many items are ready, or else the seconds until one is."""
+        """Return roughly how many items are ready and, if none is, the seconds until the next one will be.
+
+        These are the fields of an `Outlook`.
+        """
         if ready := len(self._ready) or len(list(islice(self._overdue(), _RETURNED_ITEMS))):
             return ready, 0.0
         for returns, _ in self._taken:
@@ -652,7 +655,7 @@ class Queue(Replicated, Generic[V]):
         return failure.reason if failure is not None and failure.attempt == state.attempts else _TIMED_OUT
 
     def __count_dead(self) -> int:
-        """Count the dead letters by subtracting the last attempts that are still running. Only those are scanned."""
+        """Count the dead letters: the items on their last attempt, minus those still running. Scans only the latter."""
         running = self.__deaths.keys(start=(self.now, math.inf))
         return len(self.__deaths) - sum(1 for _ in running)
 
@@ -727,7 +730,7 @@ class Queue(Replicated, Generic[V]):
         return self.now + lifetime
 
     def _place(self, id: int, state: _State | None) -> None:
-        """Store the item's new state and list it in the matching table. None removes both state and listing."""
+        """Store the item's new state, and index it in the matching table. None removes the state and index entry."""
         old = self._states.get(id)
         if old is not None:
             del self._states[id]

@@ -15,7 +15,7 @@ _BUCKETS: Final = 60
 
 
 class RateExceeded(Rejected):
-    """`RateLimit.take` counted nothing, because the count would exceed the limit."""
+    """Raised by `RateLimit.take` if the count would exceed the limit. Nothing was counted."""
 
     code = "rate-exceeded"
 

@@ -54,7 +54,10 @@ HEAD: Final = Struct(">QIQ")
 """Row header: the expiry (0 for never), the class version that wrote the row, and the due time."""
 VALUE_IN_ROW: Final = slice(HEAD.size, None)
 AFTER_LASTING_ROWS: Final = NUMBER.pack(1)
-"""A row sorts before these bytes if and only if it never expires. Cheaper to test than unpacking `HEAD`."""
+"""Threshold for a fast expiry test: a stored row compares less than it if and only if the row never expires.
+
+The comparison is cheaper than unpacking `HEAD`.
+"""
 KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
 """Maximum combined size of a prefix and a key, leaving room for the due time in the `expiry` table."""
 
@@ -90,7 +93,7 @@ def table_prefix(name: str) -> bytes:
 
 
 class ObjectRows:
-    """The rows of one object at one cluster time, during an operation or a read. Not thread-safe."""
+    """Access to the stored rows of one replicated object at a fixed cluster time. Not thread-safe."""
 
     __slots__ = ("_unwatched", "tables", "time")
 
@@ -152,7 +155,7 @@ class ObjectRows:
         return total
 
     def due(self, limit: int, start: bytes = b"") -> list[bytes]:
-        """Return up to `limit` keys of the table `expiry`, from `start` on, whose due time has come."""
+        """Return up to `limit` keys of the `expiry` table, beginning at `start`, whose rows are due for a sweep."""
         return [key for key, _ in self.tables.scan(EXPIRY, start, NUMBER.pack(self.time + 1), limit)]
 
     def changes(self, prefix: bytes, after: int, limit: int) -> list[tuple[int, bytes, bytes | None]] | None:
@@ -214,7 +217,7 @@ class ObjectRows:
             tables.put(FACTS, prefix, _COUNTS.pack(rows, first_change, last_change, change_bytes))
 
     def _move_due_time(self, key: bytes, old_due: bytes, new_due: bytes) -> None:
-        """List `key` in the table `expiry` under its new due time instead of its old one."""
+        """Move the entry for `key` in the `expiry` table from its old due time to its new one."""
         if old_due != _NEVER:
             self.tables.delete(EXPIRY, old_due + key)
         if new_due != _NEVER:

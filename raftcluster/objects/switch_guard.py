@@ -86,7 +86,10 @@ class SwitchGuard:
         return ""
 
     def pinned(self, proposal: Proposal, objection: str) -> Proposal:
-        """Return a proposal that only the old version runs. After the switch it is rejected with `objection`."""
+        """Return a copy of the proposal that only the old version of the class executes.
+
+        If it is applied after the switch to the new version, it is rejected with `objection` as the reason.
+        """
         command = proposal.command
         version = self._oldest.version
 
@@ -98,7 +101,10 @@ class SwitchGuard:
         return proposal._replace(command=PinnedCommand(command, version, without_effect(command)), callback=on_result)
 
     def with_result_check(self, proposal: Proposal, definition: Definition, caller: bytes | None) -> Proposal:
-        """Wrap the proposal to withhold a result that its caller would misread. `definition` is the running version."""
+        """Wrap the proposal's callback to replace a result that the caller's version would misread with an error.
+
+        `definition` is the running version of the class.
+        """
         request_id = proposal.id
         name = method_of(proposal.command)
         if request_id is None or name not in definition.returned_tables:

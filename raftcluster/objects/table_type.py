@@ -76,7 +76,7 @@ class TableType:
         self.text_key_prefix = self.prefix + encode_key("")
         """The bytes to prepend to an ASCII string key to get its stored form."""
         self.longest_text_key = KEY_BYTES - len(self.text_key_prefix) if self.key.text in ("Any", "str") else -1
-        """Maximum length of an ASCII key that can skip validation, or -1 if the key type requires it for all keys."""
+        """Maximum length of an ASCII string key on the fast path, which skips validation. -1 disables that path."""
         self.max_bytes = min(max_bytes, limits.OBJECT_ROW_BYTES)
         history = "".join(f", after version {each.last_version} from {each.old.text}" for each in self._upgrades)
         self.text = f"Table[{self.key.text}, {self._value.text}] of {self.max_bytes} bytes{history}"

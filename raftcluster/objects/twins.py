@@ -1,4 +1,4 @@
-"""Asyncio twins of methods. As everywhere in the library, a twin's name is the method's, prefixed with `a`."""
+"""Asyncio versions ("twins") of methods. As everywhere in the library, they are named with the prefix `a`."""
 
 from __future__ import annotations
 

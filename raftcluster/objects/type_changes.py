@@ -34,7 +34,7 @@ _READERS: Final = {
 
 
 class Fault(NamedTuple):
-    """A place where the new type does not faithfully read what the old type stored."""
+    """An incompatibility between the type with which values were stored and the new type that reads them."""
 
     kind: Literal["unreadable", "dropped", "varying"]
     """The kind of fault.
@@ -103,7 +103,7 @@ def _is_scalar_of(old: str, new: Encoding) -> bool:
 
 
 def _readers_of_items(kind: str, arguments: list[str], new: Encoding) -> tuple[Encoding, ...]:
-    """Return the encodings with which `new` reads an old container's type arguments, or () if it cannot."""
+    """Return the encodings with which `new` reads the items of an old container type, or () if it cannot read them."""
     if kind == "dict":
         return new.parts if new.form == "dict" else ()
     is_fixed = kind == "tuple" and arguments[-1] != "..."

@@ -29,7 +29,10 @@ ReadMembers = Callable[[Consistency], tuple[dict[str, str], int]]
 
 
 class ObjectUpkeep(Background):
-    """The background thread `raftcluster-objects`. It runs only if the application has a replicated object."""
+    """Background thread that announces a node's replicated classes and removes their expired rows.
+
+    It is named `raftcluster-objects`, and runs only if the application has a replicated object.
+    """
 
     def __init__(
         self,
@@ -120,7 +123,7 @@ class ObjectUpkeep(Background):
         return self._schemas().get(name)
 
     def _note(self, name: str, catalog: Catalog) -> None:
-        """Pass the catalog to the object's screening, so that no command is held just to wait for a catalog read."""
+        """Pass the catalog to the object's `Screening`, so that no command is held just to read the catalog."""
         if name in self._screenings:
             self._screenings[name].note(catalog)
 

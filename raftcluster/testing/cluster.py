@@ -482,7 +482,7 @@ class Cluster:
         return all(self._can_reach(number, peer) for number, node in nodes for peer in node.mesh.links())
 
     def _is_settled(self) -> bool:
-        """Return whether all running nodes have applied one leader's log, with no membership changes pending."""
+        """Return whether all running nodes follow one leader, are caught up, and have no membership changes pending."""
         nodes = list(self._nodes.values())
         ids = {each.id for each in nodes}
         if not all([each.is_reconciled(ids) for each in nodes]):  # noqa: C419 - each call wakes a reconciler

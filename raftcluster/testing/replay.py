@@ -37,7 +37,7 @@ If the first process deviates because a two-element set iterates in a different 
 of the other three processes disagrees with it, which confirms the nondeterminism.
 """
 START_SECONDS: Final = 60.0
-"""Time allowed for a replay process, in addition to the cluster's lifetime so far."""
+"""Base timeout for a replay process. The time for which the cluster has been running is added to it."""
 AHEAD_SECONDS: Final = ((400 * 24 + 7) * 60 + 31) * 60 + 17
 """Clock offset for the replay, chosen to change the year, month, day, weekday, hour, minute and second."""
 ZONE_MINUTES: Final = 13 * 60 + 30
@@ -181,7 +181,10 @@ def _run_process(job: Path, answer: Path, host: _Host, seconds: float) -> str:
 
 
 def _is_confirmed(position: int, answers: list[ReplayAnswer]) -> bool:
-    """Return whether the replay processes disagree with each other on the call at `position`."""
+    """Return whether the call at `position` is confirmed to be nondeterministic.
+
+    That is the case if the replay processes disagree with each other on its outcome.
+    """
     first, *others = (answer.deviations.get(position) for answer in answers)
     return any(each != first for each in others)
 
@@ -189,7 +192,8 @@ def _is_confirmed(position: int, answers: list[ReplayAnswer]) -> bool:
 def _judge(calls: list[MachineCall], answers: list[ReplayAnswer], outcome: ReplayOutcome) -> None:
     """Add the first deviating call of each command to `outcome`.
 
-    It is a finding if the replay processes disagree with each other on that call, and an omission otherwise.
+    The call goes into `findings` if the replay processes disagree with each other on it, and otherwise into
+    `omissions`.
     """
     deviations = {position: each for answer in answers for position, each in answer.deviations.items()}
     findings: dict[str, str] = {}
