@@ -71,13 +71,13 @@ def read_proof(tables: ReadTables, position: ProofPosition) -> Proof:
 def prove(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
     """Verify about `limit` more rows, and return the new position. The configuration may change between calls."""
     if position.revision < read_revision(tables):
-        return _prove_changes(tables, position, limit)
+        return _verify_changes(tables, position, limit)
     if position.digest is not None and position.digest != tables.get(STATE, HEAD):
-        return _bad(position, position.revision, "the record of this change was altered")
-    return _prove_rows(tables, position, limit)
+        return _failed(position, position.revision, "the record of this change was altered")
+    return _verify_rows(tables, position, limit)
 
 
-def _prove_changes(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
+def _verify_changes(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
     """Verify that the next changes, and the versions that they created, are unaltered."""
     dropped = read_number(tables, DROPPED)
     if position.revision < dropped or position.digest is None:
@@ -92,21 +92,21 @@ def _prove_changes(tables: ReadTables, position: ProofPosition, limit: int) -> P
             before, _, changed = codec.unpack(row)
             if position.digest is not None and before != position.digest:
                 altered = revision - 1 if digest == _expected_digest(tables, revision) else revision
-                return _bad(position, altered, "the record of this change was altered")
+                return _failed(position, altered, "the record of this change was altered")
             for key, number, expected in changed:
                 problem, read = _check_version(tables, key.encode(), stamp, number, expected)
                 if problem:
-                    return _bad(position, revision, f"{key}: {problem}")
+                    return _failed(position, revision, f"{key}: {problem}")
                 size += read
                 versions += 1
         except (ValueError, TypeError, AttributeError, FrameError) as error:
-            return _bad(position, revision, f"the record of this change cannot be read: {error}"[:200])
+            return _failed(position, revision, f"the record of this change cannot be read: {error}"[:200])
         position = position._replace(revision=revision, digest=digest)
         if size >= limits.CONFIG_PAGE_BYTES or versions >= limit:
             return position
     following = position.revision + 1
     if following <= read_revision(tables) and tables.get(CHANGES, NUMBER.pack(following)) is None:
-        return _bad(position, following, "the record of this change is missing")
+        return _failed(position, following, "the record of this change is missing")
     return position
 
 
@@ -131,7 +131,7 @@ def _check_version(tables: ReadTables, name: bytes, stamp: bytes, number: int, e
     return "", len(version) + (content[1] if kind == BLOB else 0)
 
 
-def _prove_rows(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
+def _verify_rows(tables: ReadTables, position: ProofPosition, limit: int) -> ProofPosition:
     """Verify the next rows of `history` and `values`: each must have been created by a recorded change."""
     dropped = NUMBER.pack(read_number(tables, DROPPED))
     keys_of: dict[bytes, set[str]] = {}  # cache by revision, since many rows share one
@@ -147,7 +147,7 @@ def _prove_rows(tables: ReadTables, position: ProofPosition, limit: int) -> Proo
             text = name.decode(errors="replace")
             is_listed = text in keys_of[stamp] or stamp <= dropped
             if not is_listed or tables.get(HISTORY, name + b"\0" + stamp) != row:
-                return _bad(position, int.from_bytes(stamp[:8]), f"{text}: no change has made this in {table}")
+                return _failed(position, int.from_bytes(stamp[:8]), f"{text}: no change has made this in {table}")
         if len(rows) == limit:
             return position._replace(key=mark + rows[-1][0] + b"\0")
         position = position._replace(key=bytes([mark[0] + 1]))
@@ -169,5 +169,5 @@ def _revision_of(version: bytes) -> int:
     return revision if type(revision) is int and 0 <= revision < 2**63 else 0
 
 
-def _bad(position: ProofPosition, revision: int, reason: str) -> ProofPosition:
+def _failed(position: ProofPosition, revision: int, reason: str) -> ProofPosition:
     return position._replace(done=True, bad=revision, reason=reason)

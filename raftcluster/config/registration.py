@@ -35,9 +35,9 @@ _DECIMAL_PATTERN: Final = "^(?!^[-+.]*$)"
 """Start of the pattern with which some versions of pydantic describe a `Decimal`."""
 _DROPPED: Final = "only an earlier version has this field"
 """Value of the `deprecated` keyword in a field that was kept for the application's previous release."""
-_REMARKS: Final = ("title", "description", "default", "examples", "deprecated")
+_ANNOTATION_KEYWORDS: Final = ("title", "description", "default", "examples", "deprecated")
 """Annotation keywords, which do not affect validation."""
-_LEFT_TO_THE_TYPE: Final = ("uniqueItems", "writeOnly", "readOnly")
+_OMITTED_KEYWORDS: Final = ("uniqueItems", "writeOnly", "readOnly")
 """JSON Schema keywords that the nodes neither support nor need. A set, for example, drops duplicates when loaded."""
 
 log = logging.getLogger("raftcluster.config")
@@ -168,7 +168,7 @@ def _rules_by_field(document: Value) -> dict[str, Value]:
 
 def _rules(schema: dict[str, Value]) -> dict[str, Value]:
     """Return a schema's rules in normal form, since each version of msgspec and pydantic spells them differently."""
-    rules = {keyword: value for keyword, value in schema.items() if keyword not in _REMARKS}
+    rules = {keyword: value for keyword, value in schema.items() if keyword not in _ANNOTATION_KEYWORDS}
     if "const" in rules:
         rules["enum"] = [rules.pop("const")]
     if "enum" in rules:
@@ -188,7 +188,7 @@ def _rules(schema: dict[str, Value]) -> dict[str, Value]:
 
 
 def _supported_keywords(schema: dict[str, Value]) -> dict[str, Value]:
-    supported = {keyword: value for keyword, value in schema.items() if keyword not in _LEFT_TO_THE_TYPE}
+    supported = {keyword: value for keyword, value in schema.items() if keyword not in _OMITTED_KEYWORDS}
     # Only newer versions of the libraries list the allowed dict keys. `typed_settings` checks them instead.
     if isinstance(keys := schema.get("propertyNames"), dict) and keys.keys() & {"enum", "const"}:
         del supported["propertyNames"]

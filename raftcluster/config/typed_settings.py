@@ -115,17 +115,17 @@ class TypedSettings:
         for change in changes:
             match change:
                 case ["set", str(key), _] | ["delete", str(key)]:
-                    prefix = _place_of(key).prefix
+                    prefix = _split_key(key).prefix
                     if prefix in self._models:
                         touched.setdefault(prefix, []).append(change)
         if touched:
-            overrides = [_place_of(key) for key in read_overrides()]
+            overrides = [_split_key(key) for key in read_overrides()]
             for prefix, changed in touched.items():
                 before = _read_layers(prefix, overrides, read)
                 _check_on_all_nodes(self._models[prefix], prefix, changed, before, is_member)
 
 
-class _Place(NamedTuple):
+class _KeyParts(NamedTuple):
     """The parts of a setting's key."""
 
     node: str
@@ -134,17 +134,17 @@ class _Place(NamedTuple):
     name: str
 
 
-def _place_of(key: str) -> _Place:
+def _split_key(key: str) -> _KeyParts:
     shared = shared_key(key)
     prefix, _, name = shared.rpartition("/")
-    return _Place(_CLUSTER if shared == key else key.split("/")[1], prefix, name)
+    return _KeyParts(_CLUSTER if shared == key else key.split("/")[1], prefix, name)
 
 
-def _read_layers(prefix: str, overrides: Sequence[_Place], read: ReadValues) -> _Layers:
+def _read_layers(prefix: str, overrides: Sequence[_KeyParts], read: ReadValues) -> _Layers:
     layers = {_CLUSTER: dict(read(prefix, _CLUSTER, "local"))}
     for node in {place.node for place in overrides if place.prefix == prefix}:
         values = read(prefix, node, "local")
-        layers[node] = {name: value for name, value in values.items() if _Place(node, prefix, name) in overrides}
+        layers[node] = {name: value for name, value in values.items() if _KeyParts(node, prefix, name) in overrides}
     return layers
 
 
@@ -156,7 +156,7 @@ def _check_on_all_nodes(
     addressed = set()
     given_values = {_CLUSTER}
     for change in changes:
-        node, _, name = _place_of(change[1])
+        node, _, name = _split_key(change[1])
         addressed.add(node)
         values = after.setdefault(node, {})
         if change[0] == "set":
@@ -205,7 +205,7 @@ def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Call
 
 
 def _check_keys(schema: Schema, key: str, value: Value) -> None:
-    title = str(schema.document["properties"][_place_of(key).name].get("title"))
+    title = str(schema.document["properties"][_split_key(key).name].get("title"))
     if title.startswith(_KEYS_TITLE) and isinstance(value, dict):
         for name in value:
             if not re.fullmatch(title.removeprefix(_KEYS_TITLE), name):
@@ -225,14 +225,14 @@ def check_required(
     default.
     """
     keys = (str(change[1]) for change in changes if change[0] == "delete")
-    deleted = [key for key in keys if not has_type(_place_of(key).prefix)]
+    deleted = [key for key in keys if not has_type(_split_key(key).prefix)]
     given = {change[1] for change in changes if change[0] == "set"}
 
     def read(tables: ReadTables, now: int) -> list[str]:
         needed = []
         for key in deleted:
             schema = read_schema(tables, key)
-            is_required = schema is not None and _place_of(key).name in schema.document.get("required", ())
+            is_required = schema is not None and _split_key(key).name in schema.document.get("required", ())
             if is_required and read_entry(tables, key) is not None:
                 shared = shared_key(key)
                 if shared == key or not (shared in given or read_entry(tables, shared)):
@@ -241,7 +241,7 @@ def check_required(
 
     if deleted and host.query(NAME, read):
         for key in host.query(NAME, read, consistency="linearizable", deadline=deadline):
-            node = _place_of(key).node
+            node = _split_key(key).node
             if node == _CLUSTER or is_member(node):
                 raise InvalidValue(
                     f"{key} cannot be deleted, because the field has no default",
@@ -379,7 +379,7 @@ def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
 
     Raises `InvalidValue` with the model's own message if validation fails.
     """
-    if (names := _only_names(model)) is not None:  # The other values belong to another version of the type.
+    if (names := _allowed_names(model)) is not None:  # The other values belong to another version of the type.
         values = {name: value for name, value in values.items() if name in names}
     invalid: type[Exception] = ValueError  # The base of pydantic's error, and of msgspec's only in recent versions.
     try:
@@ -396,7 +396,7 @@ def instance_of(model: Any, prefix: str, values: Mapping[str, Value]) -> Any:
 
 
 @lru_cache
-def _only_names(model: Any) -> frozenset[str] | None:
+def _allowed_names(model: Any) -> frozenset[str] | None:
     """Return the field names if the model forbids extra fields, and otherwise None."""
     if _inherits(model, "msgspec", "Struct"):
         forbids_others = model.__struct_config__.forbid_unknown_fields

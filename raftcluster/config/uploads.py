@@ -66,8 +66,8 @@ class Upload:
         self._end = end
         self._pace = UploadPace(limits.CONFIG_PART_BYTES)
         # How often a long round trip was seen. A nearby but slow link has one only while it is congested.
-        self._sightings = 0
-        self._sighted_at = -math.inf
+        self._congestion_count = 0
+        self._congested_at = -math.inf
         self._has_requested_pieces = False
 
     def replace_large(
@@ -107,9 +107,9 @@ class Upload:
     def _send_part(self, digest: bytes, size: int, number: int, part: bytes) -> None:
         start = 0
         while start < len(part):
-            self._watch_distance()
-            is_paced = self._sightings > 0 and self._end - time.monotonic() > HURRY_SECONDS
-            has_pieces = is_paced and self._enable_pieces()
+            self._check_congestion()
+            is_throttled = self._congestion_count > 0 and self._end - time.monotonic() > HURRY_SECONDS
+            has_pieces = is_throttled and self._enable_pieces()
             stop = start + self._pace.size if has_pieces else len(part)
             piece = part[start:stop]
             began = time.monotonic()
@@ -117,24 +117,24 @@ class Upload:
                 self._propose(["part", digest, size, number, part])
             else:
                 self._propose(["piece", digest, size, number, start, piece])
-            if is_paced:
+            if is_throttled:
                 self._peers.wait(PEERS_SECONDS)
             if has_pieces:
                 self._pace.on_step(len(piece), time.monotonic() - began)
             start = stop
 
-    def _watch_distance(self) -> None:
+    def _check_congestion(self) -> None:
         now = time.monotonic()
-        if now - self._sighted_at >= SIGHTING_SECONDS and self._peers.distance() >= LAN_SECONDS:
-            self._sightings += 1
-            self._sighted_at = now
+        if now - self._congested_at >= SIGHTING_SECONDS and self._peers.distance() >= LAN_SECONDS:
+            self._congestion_count += 1
+            self._congested_at = now
 
     def _enable_pieces(self) -> bool:
         """Return whether parts can be sent in smaller pieces. If the link is clearly slow, request that feature first.
 
         Enabling the feature rules out a downgrade, so it is requested only on firm evidence.
         """
-        is_needed = self._sightings >= FULL_LINE_SIGHTINGS or self._peers.least_distance() >= LAN_SECONDS
+        is_needed = self._congestion_count >= FULL_LINE_SIGHTINGS or self._peers.least_distance() >= LAN_SECONDS
         if is_needed and not self._has_requested_pieces:
             self._has_requested_pieces = True
             with suppress(Rejected, Unavailable, OutcomeUnknown):  # A member did not respond in time.

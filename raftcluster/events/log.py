@@ -56,15 +56,15 @@ class EventLog:
     def close(self) -> None:
         """Close the file if it is open. A later `append` reopens it."""
         with self._lock:
-            self._shut()
+            self._close_file()
 
     def _open(self) -> None:
         self._sequence = last_sequence(self.path)
-        self._begin()
-        if self._size and not _ends_a_line(self.path):
+        self._open_file()
+        if self._size and not _ends_with_newline(self.path):
             self._write(b"\n")
 
-    def _begin(self) -> None:
+    def _open_file(self) -> None:
         existed = exists(self.path)
         self._descriptor = os.open(
             self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600
@@ -81,20 +81,20 @@ class EventLog:
                 written += os.write(self._descriptor, data[written:])
             os.fsync(self._descriptor)
         except OSError:
-            self._shut()  # the next append reopens the file and terminates any torn line
+            self._close_file()  # the next append reopens the file and terminates any torn line
             raise
         self._size += len(data)
 
     def _rotate(self) -> None:
-        self._shut()
+        self._close_file()
         for number in range(EVENT_LOGS, 0, -1):
             newer = _rotated(self.path, number - 1) if number > 1 else self.path
             if exists(newer):
                 newer.replace(_rotated(self.path, number))
         sync_directory(self.path.parent)
-        self._begin()
+        self._open_file()
 
-    def _shut(self) -> None:
+    def _close_file(self) -> None:
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
@@ -170,7 +170,7 @@ def _rotated(path: Path, number: int) -> Path:
     return path.with_name(f"{path.name}.{number}")
 
 
-def _ends_a_line(path: Path) -> bool:
+def _ends_with_newline(path: Path) -> bool:
     with path.open("rb") as file:
         file.seek(-1, os.SEEK_END)
         return file.read(1) == b"\n"

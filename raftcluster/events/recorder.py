@@ -57,7 +57,7 @@ class Recorder:
             KeyError: There is no such kind.
             ValueError: The fields do not match those of the kind.
         """
-        return self._announce(self._store(self._event(name, fields)))
+        return self._emit(self._store(self._event(name, fields)))
 
     def note(self, name: str, **fields: Field) -> None:
         """Record an event on a best-effort basis.
@@ -72,7 +72,7 @@ class Recorder:
             log.error("event %s is not in %s: %s", name, self.file.path, error, exc_info=not isinstance(error, OSError))
             with self._lock:
                 self._unwritten.append(event)
-        self._announce(event)
+        self._emit(event)
 
     def retry(self) -> None:
         """Try again to write the buffered events.
@@ -88,7 +88,7 @@ class Recorder:
             self._write_unwritten()
             return replace(event, sequence=self._append(event))
 
-    def _announce(self, event: Event) -> Event:
+    def _emit(self, event: Event) -> Event:
         self.outlet.send(event)
         level = logging.WARNING if SEVERITIES[event.kind.severity] <= SEVERITIES["warning"] else logging.INFO
         log.log(level, "%s: %s", event.kind.name, event.message)

@@ -97,7 +97,7 @@ class Lease:
         # The task or thread that acquired the lease, while it is held.
         self._acquirer: object = None
         self.name = name
-        self._term = term
+        self._ttl = term
         self._at_least = at_least
         self._wait = wait
         self._on_lost = on_lost
@@ -110,13 +110,13 @@ class Lease:
         # Time on `clock` at which the holder stops considering the lease valid.
         self._until = 0.0
         # When the current acquire request was first sent. A retry may receive the response to that first attempt.
-        self._first_asked = 0.0
+        self._first_sent_at = 0.0
         # When the in-flight renewal was requested, or None if there is none.
-        self._asked: float | None = None
+        self._renewal_sent_at: float | None = None
         self._renew_at = 0.0
         # Whether the lease table has changed since this lease was last looked up.
         self._table_changed = False
-        self._why = "it was never acquired"
+        self._loss_reason = "it was never acquired"
         self._renewer: threading.Thread | None = None
         # Resolved as the renewal thread's last step, so that a task can await its exit.
         self._renewer_end: Future[None] = Future()
@@ -158,7 +158,7 @@ class Lease:
     def check(self) -> None:
         """Raise `LeaseLost` unless the lease is held. A job calls this between its steps."""
         if not self.held:
-            raise LeaseLost(f"{self.name} is not held: {self._why}", subject=self.name, remedy="stop the work")
+            raise LeaseLost(f"{self.name} is not held: {self._loss_reason}", subject=self.name, remedy="stop the work")
 
     def wait_lost(self, seconds: float | None = None) -> bool:
         """Wait until the lease is lost or released.
@@ -198,10 +198,10 @@ class Lease:
         self._check_not_held()
         self._join()
         seconds = self._seconds_to_wait(wait)
-        self._warn_of_waiting_for_itself(seconds)
+        self._warn_of_self_deadlock(seconds)
         with exempt_from_once():
             try:
-                return self._lines.wait(self.name, seconds, self._look, self._attempt)
+                return self._lines.wait(self.name, seconds, self._poll, self._attempt)
             except BaseException:
                 if self.held:  # The caller will never learn that it holds the lease, which would be renewed forever.
                     self.release()
@@ -241,9 +241,9 @@ class Lease:
         self._check_not_held()
         await self._ajoin()
         seconds = self._seconds_to_wait(wait)
-        self._warn_of_waiting_for_itself(seconds)
+        self._warn_of_self_deadlock(seconds)
         with exempt_from_once():
-            return await self._lines.await_(self.name, seconds, self._alook, self._aattempt)
+            return await self._lines.await_(self.name, seconds, self._apoll, self._aattempt)
 
     async def arelease(self) -> bool:
         """The asyncio version of `release`. The release is carried out even if the call is canceled."""
@@ -280,7 +280,7 @@ class Lease:
         """Return the error to raise on leaving a `with` block, if the lease is strict and was lost before release."""
         if not self._is_strict or self.held or not self._awaits_release:
             return None
-        text = f"{self.name} was lost before the end of its block: {self._why}"
+        text = f"{self.name} was lost before the end of its block: {self._loss_reason}"
         return LeaseLost(text, subject=self.name, remedy="check the block's work, since another holder may have run")
 
     # ---- the node's side
@@ -305,7 +305,7 @@ class Lease:
         """Stop holding the lease in a forked child, which would not learn when the parent releases or loses it."""
         if not self._lost.is_set():
             self._is_inherited = True
-            self._why = "this process is a fork, and the lease stays with its parent"
+            self._loss_reason = "this process is a fork, and the lease stays with its parent"
         # The parent's threads do not exist in the child, so a lock that one of them held would never be released.
         self._lock = threading.RLock()
         self._wake = Flag()
@@ -328,32 +328,32 @@ class Lease:
         """Return whether the current task or thread acquired a lease with this name and still holds it."""
         return (self.name, current_caller()) in self._acquired
 
-    def _warn_of_waiting_for_itself(self, seconds: float) -> None:
+    def _warn_of_self_deadlock(self, seconds: float) -> None:
         # Only warn: the caller may have handed the lease to another thread, which will release it.
         if seconds and self._is_held_by_caller():
             log.warning("a thread or task waits for the lease %s, which it has acquired itself", self.name)
 
-    def _look(self) -> Outlook:
+    def _poll(self) -> Outlook:
         return self._host.query(NAME, self._read_outlook)
 
-    async def _alook(self) -> Outlook:
+    async def _apoll(self) -> Outlook:
         return await self._host.aquery(NAME, self._read_outlook)
 
     def _read_outlook(self, tables: ReadTables, now: int) -> Outlook:
         lease = read_lease(tables, self.name)
         return Outlook(free=1) if lease is None or lease.ends <= now else Outlook(0, (lease.ends - now) / 1000)
 
-    def _attempt(self, is_repeated: bool) -> bool:
+    def _attempt(self, is_retry: bool) -> bool:
         """Request the lease once, and return whether it is now held. A grant that cannot be used is released again."""
         try:
-            token = self._ask(self._request(is_repeated))
+            token = self._send_acquire(self._request(is_retry))
         except Rejected as error:
             if error.code != LeaseHeld.code:
                 raise
             return False
         is_held = False
         try:
-            is_held = self._start(self._first_asked, token)
+            is_held = self._start(self._first_sent_at, token)
         finally:
             if not is_held:
                 self._lose("its acquisition was interrupted", notify=False)
@@ -361,7 +361,7 @@ class Lease:
                     self._host.propose(NAME, ["release", self.name, token])
         return is_held
 
-    def _ask(self, request: Value) -> int:
+    def _send_acquire(self, request: Value) -> int:
         """Send the acquire request, and return the token. If the wait is interrupted, release any grant."""
         send = partial(self._host.propose, NAME, request, id=request_id(None))
         try:
@@ -375,7 +375,7 @@ class Lease:
             raise
         return int(token)
 
-    async def _aattempt(self, is_repeated: bool) -> bool:
+    async def _aattempt(self, is_retry: bool) -> bool:
         """The asyncio version of `_attempt`. A lease that is granted after a cancellation is released."""
 
         def give_back(grant: Value) -> Submit:
@@ -383,7 +383,7 @@ class Lease:
             return self._sender(["release", self.name, token])
 
         try:
-            grant = await complete(self._sender(self._request(is_repeated)), give_back)
+            grant = await complete(self._sender(self._request(is_retry)), give_back)
         except Rejected as error:
             if error.code != LeaseHeld.code:
                 raise
@@ -391,26 +391,26 @@ class Lease:
         token, _ = grant
         is_held = False
         try:
-            is_held = self._start(self._first_asked, token)
+            is_held = self._start(self._first_sent_at, token)
         finally:
             if not is_held:
                 with contextlib.suppress(RaftclusterError):  # The lease then expires after its TTL.
                     await complete(give_back(grant))
         return is_held
 
-    def _request(self, is_repeated: bool) -> Value:
+    def _request(self, is_retry: bool) -> Value:
         """Return the acquire command and, on the first attempt, record the time from which the TTL is counted."""
         host = self._host
-        command = ["acquire", self.name, host.id, host.name, int(self._term * 1000), int(self._at_least * 1000)]
-        if not is_repeated:
-            self._first_asked = self._clock()
+        command = ["acquire", self.name, host.id, host.name, int(self._ttl * 1000), int(self._at_least * 1000)]
+        if not is_retry:
+            self._first_sent_at = self._clock()
         return command
 
     def _sender(self, command: Value) -> Submit:
         """Return the function that sends a command under the next request id."""
         return partial(self._host.submit, NAME, command, id=request_id(None))
 
-    def _start(self, asked: float, token: int) -> bool:
+    def _start(self, sent_at: float, token: int) -> bool:
         """Start holding the granted lease, and start its renewal thread.
 
         Returns False if the response came too late, or the lease was closed in the meantime. Raises `Unavailable` if
@@ -418,10 +418,10 @@ class Lease:
         """
         with self._lock:
             self._token = token
-            self._believe_since(asked)
-            self._asked = None
+            self._extend_validity(sent_at)
+            self._renewal_sent_at = None
             self._table_changed = False
-            self._why = "its term has ended"
+            self._loss_reason = "its term has ended"
             if self._closed or self._clock() >= self._until:
                 return False
             self._lost.clear()
@@ -433,7 +433,7 @@ class Lease:
                 renewer.start()
             except RuntimeError as error:  # Out of threads.
                 self._lost.set()
-                self._why = "there was no thread to keep it"
+                self._loss_reason = "there was no thread to keep it"
                 text = f"{self.name} cannot be kept: {error}"
                 raise Unavailable(text, subject=self.name, remedy="ask again") from error
             self._renewer = renewer
@@ -442,9 +442,9 @@ class Lease:
             self._acquired.add((self.name, self._acquirer))
             return True
 
-    def _believe_since(self, asked: float) -> None:
-        self._until = asked + self._term * limits.LEASE_BELIEF
-        self._renew_at = asked + self._term / 3
+    def _extend_validity(self, sent_at: float) -> None:
+        self._until = sent_at + self._ttl * limits.LEASE_BELIEF
+        self._renew_at = sent_at + self._ttl / 3
 
     # ---- renewing
 
@@ -466,7 +466,7 @@ class Lease:
             elif self._table_changed and self._has_successor():
                 self._lose("the cluster has ended it")
             else:
-                if self._asked is None and now >= self._renew_at:
+                if self._renewal_sent_at is None and now >= self._renew_at:
                     self._renew(now)
                 self._wake.wait(min(LONGEST_WAIT, self._until - now, max(0.001, self._renew_at - now)))
 
@@ -479,13 +479,13 @@ class Lease:
         return lease is not None and lease.token > self._token
 
     def _renew(self, now: float) -> None:
-        self._asked = now
-        self._renew_at = now + self._term  # Send no second request until this one is answered.
-        command = ["renew", self.name, self._token, int(self._term * 1000)]
+        self._renewal_sent_at = now
+        self._renew_at = now + self._ttl  # Send no second request until this one is answered.
+        command = ["renew", self.name, self._token, int(self._ttl * 1000)]
         left = max(0.05, self._until - now)
         on_renewed = partial(self._on_renewed, self._token)
         try:
-            self._host.submit(NAME, command, on_renewed, deadline=min(limits.CALL_SECONDS, self._term / 3, left))
+            self._host.submit(NAME, command, on_renewed, deadline=min(limits.CALL_SECONDS, self._ttl / 3, left))
         except RaftclusterError as error:  # the node has stopped for good: the TTL runs out, and the holder is notified
             on_renewed(None, error)
 
@@ -493,13 +493,13 @@ class Lease:
         """Handle the outcome of a renewal. In a node, this normally runs on the tick thread."""
         if token != self._token:
             return  # the lease was released and reacquired in the meantime
-        if self._asked is not None and error is None:
-            self._believe_since(self._asked)
+        if self._renewal_sent_at is not None and error is None:
+            self._extend_validity(self._renewal_sent_at)
         elif isinstance(error, Rejected) and error.code == LeaseLost.code:
             self._until = 0.0
         else:
             self._renew_at = self._clock() + RETRY_SECONDS
-        self._asked = None
+        self._renewal_sent_at = None
         self._wake.set()
 
     # ---- ending
@@ -515,7 +515,7 @@ class Lease:
         self._awaits_release = False
         was_held = self.held
         if not was_held and not self._lost.is_set():  # The renewal thread has not noticed the loss yet.
-            log.warning("the lease %s is lost: %s", self.name, self._why)
+            log.warning("the lease %s is lost: %s", self.name, self._loss_reason)
         self._lose("it was released", notify=False)
         with exempt_from_once() if is_first_release else contextlib.nullcontext():
             try:
@@ -528,7 +528,7 @@ class Lease:
         with self._lock:
             if self._lost.is_set():
                 return
-            self._why = why
+            self._loss_reason = why
             self._acquired.discard((self.name, self._acquirer))
             self._acquirer = None
             self._lost.set()

@@ -82,8 +82,8 @@ def batch_command(method: str, calls: Sequence[Arguments]) -> Value:
 
 def _to_groups(calls: Sequence[Arguments]) -> list[Value]:
     groups = []
-    for names, neighbours in groupby(calls, tuple):
-        rows = list(neighbours)
+    for names, neighbors in groupby(calls, tuple):
+        rows = list(neighbors)
         groups.append([len(rows), {name: list(map(itemgetter(name), rows)) for name in names}])
     return groups
 
@@ -186,7 +186,7 @@ class BatchExecution:
                 self._tables.undo_writes(earlier_writes)
                 if isinstance(error, HOST_FAULTS) or not isinstance(error, Rejected):
                     raise
-                if self._keep_rejection(error):
+                if self._record_rejection(error):
                     continue
                 return
             if self._bytes > OUTCOME_BYTES:
@@ -194,7 +194,7 @@ class BatchExecution:
                 return
             results.append(result)
 
-    def _keep_rejection(self, error: Rejected) -> bool:
+    def _record_rejection(self, error: Rejected) -> bool:
         """Record `error` as the outcome of the next call. Return False if it does not fit in the result."""
         texts = stored_texts(error)
         self._bytes += _NUMBER_BYTES + len(pack(texts))

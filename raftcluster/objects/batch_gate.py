@@ -66,11 +66,11 @@ class BatchGate:
             try:
                 self._enable_feature(FEATURE, deadline=ATTEMPT_SECONDS)
             except RaftclusterError as error:
-                is_holding = self._refuse_ended(error)
+                is_holding = self._handle_failure(error)
             else:
-                is_holding = self._pass_on()
+                is_holding = self._send_held()
 
-    def _pass_on(self) -> bool:
+    def _send_held(self) -> bool:
         """Send the held batches in order. Return True if more arrived meanwhile; otherwise open the gate."""
         with self._lock:
             held = list(self._held)
@@ -84,17 +84,17 @@ class BatchGate:
             self._is_open = not self._held
             return not self._is_open
 
-    def _refuse_ended(self, error: RaftclusterError) -> bool:
+    def _handle_failure(self, error: RaftclusterError) -> bool:
         """Handle a failed attempt to enable the feature, and return whether any batches are still held.
 
         After `feature-missing`, only the batches that would miss their deadline in another attempt fail. After any
         other `error`, all do.
         """
         is_missing = error.code == "feature-missing"
-        next_answer = time.monotonic() + ATTEMPT_SECONDS
+        next_attempt_end = time.monotonic() + ATTEMPT_SECONDS
         with self._lock:
-            ended = [each for each, _ in self._held if not is_missing or each.end <= next_answer]
-            self._held = [(each, then) for each, then in self._held if is_missing and each.end > next_answer]
+            ended = [each for each, _ in self._held if not is_missing or each.end <= next_attempt_end]
+            self._held = [(each, then) for each, then in self._held if is_missing and each.end > next_attempt_end]
             is_holding = bool(self._held)
         for proposal in ended:
             self._refuse(proposal, _for_caller(error))

@@ -143,11 +143,11 @@ def _check_missing_fields(record: Encoding, plain: dict[str, Value], note: Note 
 def _check_set(encoding: Encoding, items: list[Value]) -> None:
     """Raise `Misfit` unless the items are sorted and distinct, as they are if the caller also uses a set."""
     packed = [pack(_without_notes(each)) for each in items]
-    if any(earlier > later for earlier, later in pairwise(packed)) or _has_repetition(items):
+    if any(earlier > later for earlier, later in pairwise(packed)) or _has_duplicates(items):
         raise Misfit(f"{encoding.text} would lose the order or the repetitions of a list")
 
 
-def _has_repetition(items: list[Value]) -> bool:
+def _has_duplicates(items: list[Value]) -> bool:
     """Return whether the sorted `items` contain a duplicate string or integer.
 
     Other types are ignored, because distinct set items, such as two NaNs, may have the same encoding.

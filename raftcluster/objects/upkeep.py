@@ -122,7 +122,7 @@ class ObjectUpkeep(Background):
         """Return the schema of the state machine currently running under `name`, or None if there is none."""
         return self._schemas().get(name)
 
-    def _note(self, name: str, catalog: Catalog) -> None:
+    def _update_screening(self, name: str, catalog: Catalog) -> None:
         """Pass the catalog to the object's `Screening`, so that no command is held just to read the catalog."""
         if name in self._screenings:
             self._screenings[name].note(catalog)
@@ -145,7 +145,7 @@ class ObjectUpkeep(Background):
         rewrite every catalog once per member.
         """
         catalog = self._host.query(name, lambda tables, _: Catalog.read(tables))
-        self._note(name, catalog)
+        self._update_screening(name, catalog)
         if self._running_version(name) in catalog.enabled:
             self._incomplete.discard(name)
         else:

@@ -50,7 +50,7 @@ Machine = StateMachine | Migration | Callable[[], StateMachine | Migration]
 
 LOOPBACK: Final = "127.0.0.1"
 REALM: Final = "standalone"
-LOOK_SECONDS: Final = 0.01
+POLL_SECONDS: Final = 0.01
 JOINERS: Final = limits.JOIN_STREAMS - 1
 """Maximum number of nodes that join concurrently, sharing one certificate generation."""
 SETTINGS: Final[NodeSettings] = {
@@ -244,7 +244,7 @@ class Cluster:
         self._sides = sides
         for node in self._healthy().values():
             node.mesh.recheck()
-        self._wait(self._is_cut, "the links between the groups to end")
+        self._wait(self._is_partitioned, "the links between the groups to end")
         self._wait_for_majority()
 
     def heal(self) -> None:
@@ -469,7 +469,7 @@ class Cluster:
                     return result
             except (Unavailable, OutcomeUnknown) as error:
                 cause = error
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
         failures = "".join(f"; {each.name} has failed: {each.failure}" for each in self if each.failure is not None)
         raise TimeoutError(f"waited {TESTING_SECONDS:g} s for {what}{failures}") from cause
 
@@ -477,7 +477,7 @@ class Cluster:
         self[number].propose("cluster", ["mark"])
         return True
 
-    def _is_cut(self) -> bool:
+    def _is_partitioned(self) -> bool:
         nodes = self._healthy().items()
         return all(self._can_reach(number, peer) for number, node in nodes for peer in node.mesh.links())
 
@@ -564,7 +564,7 @@ def _ready_leader(nodes: Sequence[ControlledNode]) -> str | None:
     if _common_leader(nodes) is None:
         return None
     for node in nodes:
-        node.wait_ready(LOOK_SECONDS)
+        node.wait_ready(POLL_SECONDS)
     if not all(each.has_reported() for each in nodes):
         return None
     for node in nodes:

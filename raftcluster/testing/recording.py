@@ -132,7 +132,7 @@ class NodeRecorder:
 
     def begin(self, call: MachineCall, tables: Tables) -> None:
         """Record a call that is about to run on `tables`."""
-        self._note_whether_kept()
+        self._update_is_kept()
         self._calls.append(call)
         self._last_tables = tables
 
@@ -141,11 +141,11 @@ class NodeRecorder:
 
         Not called if applying the entry stopped the node.
         """
-        self._note_whether_kept()
+        self._update_is_kept()
         self._recording.add(index, self._calls)
         self._calls = []
 
-    def _note_whether_kept(self) -> None:
+    def _update_is_kept(self) -> None:
         tables = self._last_tables
         if tables is not None:
             call = self._calls[-1]

@@ -61,7 +61,7 @@ class NotReplayed(UserWarning):
     """
 
 
-class _Host(NamedTuple):
+class _Environment(NamedTuple):
     """The clock offset and environment variables of one replay process."""
 
     seconds_ahead: int
@@ -92,7 +92,7 @@ class ClusterReplay:
         self.recording = Recording()
         self._began = time.monotonic()
         # Number of calls already replayed without a finding. They are not replayed again.
-        self._agreed = 0
+        self._replayed_calls = 0
 
     def run(self) -> ReplayOutcome:
         """Replay the calls recorded since the last replay that had no findings.
@@ -100,21 +100,21 @@ class ClusterReplay:
         Starts a process only if one of these calls ran application code that can be replayed.
         """
         calls, is_whole = self.recording.calls()
-        own = [call for call in calls[self._agreed :] if not _is_internal(call)]
+        own = [call for call in calls[self._replayed_calls :] if not _is_internal(call)]
         obstacles = {call.recipe.class_name: call.recipe.obstacle for call in own if call.recipe.obstacle}
         outcome = ReplayOutcome([], [])
         if not is_whole:
             outcome.omissions.append("the end of the log is not replayed: nodes outside the Cluster have added to it")
         if any(not call.recipe.obstacle for call in own):
-            answers = self._ask(calls, outcome)
+            answers = self._run_processes(calls, outcome)
             obstacles |= answers[0].obstacles if answers else {}
-            _judge(calls, answers, outcome)
+            _classify_deviations(calls, answers, outcome)
         outcome.omissions.extend(f"{name} is not replayed: {reason}" for name, reason in obstacles.items())
         if not outcome.findings:
-            self._agreed = len(calls)
+            self._replayed_calls = len(calls)
         return outcome
 
-    def _ask(self, calls: list[MachineCall], outcome: ReplayOutcome) -> list[ReplayAnswer]:
+    def _run_processes(self, calls: list[MachineCall], outcome: ReplayOutcome) -> list[ReplayAnswer]:
         """Run replay processes one at a time, and return their answers.
 
         Stops once every deviation seen by the first process is confirmed (see `_is_confirmed`), or after `PROCESSES`
@@ -124,10 +124,10 @@ class ClusterReplay:
         seconds = START_SECONDS + time.monotonic() - self._began
         with tempfile.TemporaryDirectory(prefix="raftcluster-replay-") as folder:
             job = Path(folder, "job")
-            write_job(job, calls, self._agreed)
-            for number, host in enumerate(_hosts()):
+            write_job(job, calls, self._replayed_calls)
+            for number, environment in enumerate(_environments()):
                 file = Path(folder, f"answer{number}")
-                if failure := _run_process(job, file, host, seconds):
+                if failure := _run_process(job, file, environment, seconds):
                     outcome.omissions.append(f"the log is not replayed: the other process {failure}")
                     break
                 answers.append(read_answer(file))
@@ -136,12 +136,12 @@ class ClusterReplay:
         return answers
 
 
-def _hosts() -> Iterator[_Host]:
+def _environments() -> Iterator[_Environment]:
     """Yield the environment for each replay process. Only the first has a different clock and time zone."""
     seeds = [str(seed) for seed in range(1, PROCESSES + 2) if str(seed) != os.environ.get("PYTHONHASHSEED")]
-    yield _Host(AHEAD_SECONDS, {"PYTHONHASHSEED": seeds[0], "TZ": _other_zone()})
+    yield _Environment(AHEAD_SECONDS, {"PYTHONHASHSEED": seeds[0], "TZ": _other_zone()})
     for seed in seeds[1:PROCESSES]:
-        yield _Host(0, {"PYTHONHASHSEED": seed})
+        yield _Environment(0, {"PYTHONHASHSEED": seed})
 
 
 def _other_zone() -> str:
@@ -155,15 +155,15 @@ def _other_zone() -> str:
     return f"OTHER{'-' if east > 0 else '+'}{hours}:{minutes:02}"
 
 
-def _run_process(job: Path, answer: Path, host: _Host, seconds: float) -> str:
+def _run_process(job: Path, answer: Path, environment: _Environment, seconds: float) -> str:
     """Run `job` in a new interpreter, which writes to `answer`. Return an error message, or "" on success."""
-    arguments = [str(job), str(answer), str(host.seconds_ahead)]
+    arguments = [str(job), str(answer), str(environment.seconds_ahead)]
     output = answer.with_suffix(".output")
     try:
         with output.open("wb") as file:
             process = subprocess.run(
                 [sys.executable, "-W", "ignore", "-P", "-c", _PROGRAM, *arguments],
-                env=os.environ | host.variables,
+                env=os.environ | environment.variables,
                 input=json.dumps([sys.path, sys.argv], default=str).encode(),
                 stdout=file,
                 stderr=file,
@@ -189,7 +189,7 @@ def _is_confirmed(position: int, answers: list[ReplayAnswer]) -> bool:
     return any(each != first for each in others)
 
 
-def _judge(calls: list[MachineCall], answers: list[ReplayAnswer], outcome: ReplayOutcome) -> None:
+def _classify_deviations(calls: list[MachineCall], answers: list[ReplayAnswer], outcome: ReplayOutcome) -> None:
     """Add the first deviating call of each command to `outcome`.
 
     The call goes into `findings` if the replay processes disagree with each other on it, and otherwise into
