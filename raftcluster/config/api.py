@@ -275,7 +275,7 @@ class Config:
                         condition = [key, "revision", entry.revision]
                 case _:
                     raise Rejected(
-                        f"{condition!r:.80} is no condition", subject=NAME, remedy="compare revision or value"
+                        f"{condition!r:.80} is not a valid condition", subject=NAME, remedy="compare revision or value"
                     )
             compared.append(list(condition))
         return compared
@@ -390,7 +390,7 @@ class Config:
         Callbacks in the node's workers are included. The result is usually empty.
         """
         problems = "; ".join(self._reconciler.problems() + self.worker_problems.texts(time.monotonic()))
-        remedy = "correct the value or fix the cause; the node tries again by itself"
+        remedy = "correct the value or fix the cause; the node retries automatically"
         return {"config": f"the configuration is not applied: {problems} ({remedy})"} if problems else {}
 
     def log(self, prefix: str = "", *, limit: int = 100, before: int | None = None) -> list[ConfigVersion]:
@@ -427,7 +427,7 @@ class Config:
             Rejected: `moment` is not a valid time.
         """
         if not 0 <= moment < core_limits.TIME_MS / 1000:
-            raise Rejected(f"{moment!r:.40} is no time", subject="time", remedy="seconds since 1970")
+            raise Rejected(f"{moment!r:.40} is not a valid time", subject="time", remedy="give seconds since 1970")
         time_ms = math.floor(moment * 1000)
         return self._host.query(NAME, lambda tables, _: read_revision_at(tables, time_ms))
 
@@ -664,7 +664,7 @@ def _time_left(end: float) -> float:
     """Return the seconds until the monotonic time `end`. Raises `Unavailable` if it has passed."""
     left = end - time.monotonic()
     if left <= 0:
-        raise Unavailable("the time for a change was over before it was sent", subject=NAME, remedy="ask again")
+        raise Unavailable("the change timed out before it was sent", subject=NAME, remedy="try again")
     return left
 
 
@@ -681,7 +681,7 @@ def _checked(changes: Sequence[Sequence[Value]]) -> tuple[list[list[Value]], dic
             case ["delete", key]:
                 check_key(key)
             case _:
-                raise Rejected(f"{change!r:.80} is no change of a key", subject=NAME, remedy="set or delete one")
+                raise Rejected(f"{change!r:.80} is not a valid change", subject=NAME, remedy="set or delete a key")
     if sum(map(len, packed.values())) > limits.TRANSACTION_BYTES or total > limits.TRANSACTION_ITEMS:
         raise ValueTooLarge(
             f"more than {limits.TRANSACTION_BYTES} bytes or {limits.TRANSACTION_ITEMS} items in one transaction",

@@ -147,7 +147,9 @@ def _verify_rows(tables: ReadTables, position: ProofPosition, limit: int) -> Pro
             text = name.decode(errors="replace")
             is_listed = text in keys_of[stamp] or stamp <= dropped
             if not is_listed or tables.get(HISTORY, name + b"\0" + stamp) != row:
-                return _failed(position, int.from_bytes(stamp[:8]), f"{text}: no change has made this in {table}")
+                return _failed(
+                    position, int.from_bytes(stamp[:8]), f"{text}: its row in {table} was not created by any change"
+                )
         if len(rows) == limit:
             return position._replace(key=mark + rows[-1][0] + b"\0")
         position = position._replace(key=bytes([mark[0] + 1]))

@@ -87,7 +87,7 @@ def reversal(found: Sequence[Difference]) -> tuple[list[list[Value]], list[list[
     """
     if len(found) > limits.TRANSACTION_KEYS:
         text = f"{len(found)} keys would change, more than {limits.TRANSACTION_KEYS} at once"
-        raise Rejected(text, subject="rollback", remedy="name a prefix")
+        raise Rejected(text, subject="rollback", remedy="specify a prefix")
     conditions = [[key, "revision", after.revision if after else 0] for key, _, after in found]
     return conditions, [["set", key, before.value] if before else ["delete", key] for key, before, _ in found]
 

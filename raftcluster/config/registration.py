@@ -24,8 +24,8 @@ from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.retries.request_ids import outside_once
 
 NEW_NAME_REMEDY: Final = (
-    "if the field's type has changed, give the field a new name, so that hosts of the former version keep their value; "
-    "otherwise correct or delete the value"
+    "if the field's type has changed, give the field a new name, so that hosts on the earlier version keep their "
+    "value; otherwise correct or delete the value"
 )
 CONFIRM_SECONDS: Final = 2.0
 """Timeout for the linearizable read that confirms that the cluster has a newer type than this process."""
@@ -47,7 +47,7 @@ def register_schema(host: Host, /, prefix: str, document: Value, version: int, d
     """Propose the schema, unless the cluster already has it or a newer one. Return the version in effect."""
     check_key(prefix)
     if type(version) is not int or not 0 < version < 2**31:
-        raise Rejected(f"{version!r:.40} is no version of a schema", subject=prefix, remedy="1, 2, 3, ...")
+        raise Rejected(f"{version!r:.40} is not a valid schema version", subject=prefix, remedy="use 1, 2, 3, ...")
     pack_value(document, limits.CONFIG_INLINE_BYTES)
     document = to_supported(document)  # Workers of earlier releases do not do this themselves.
     check_document(document, patterns=True)

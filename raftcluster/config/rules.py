@@ -117,20 +117,22 @@ def check_local_key(key: Value) -> None:
     _check_spelling(key)
     if not is_local(key):
         raise Rejected(
-            f"{key} is the cluster's, not this node's", subject=key, remedy=f"a node's keys begin with {LOCAL}/"
+            f"{key} is a cluster-wide key, not a local one", subject=key, remedy=f"local keys start with {LOCAL}/"
         )
 
 
 def check_prefix(prefix: Value) -> None:
     """Raise `Rejected` unless `prefix` is a valid key prefix. It may be empty."""
     if type(prefix) is not str or len(prefix) > core_limits.KEY_BYTES // 2 or not _PREFIX.fullmatch(prefix):
-        raise Rejected(f"no key begins with {prefix!a:.300}", subject="prefix", remedy="a-z 0-9 _ . - and /")
+        raise Rejected(f"{prefix!a:.300} is not a valid key prefix", subject="prefix", remedy="use a-z 0-9 _ . - and /")
 
 
 def check_revision(revision: Value) -> None:
     """Raise `Rejected` unless `revision` is a non-negative integer."""
     if type(revision) is not int or not 0 <= revision < 2**63:
-        raise Rejected(f"{revision!a:.40} is no revision", subject="revision", remedy="a whole number from 0 on")
+        raise Rejected(
+            f"{revision!a:.40} is not a valid revision", subject="revision", remedy="give a non-negative integer"
+        )
 
 
 def any_key(key: str) -> bool:

@@ -75,8 +75,8 @@ class TypedSettings:
         self._models[prefix] = model
         if parsed := parsed_fields(model):
             log.warning(
-                "only this process can check %s, so a wrong text from the command line would make config.load fail; "
-                "catch InvalidValue there, or use a str with a pattern",
+                "only this process can check %s, so an invalid value from the command line would make config.load "
+                "fail; catch InvalidValue there, or use a str with a pattern",
                 ", ".join(f"{prefix}/{name}" for name in parsed),
             )
         return version
@@ -183,7 +183,7 @@ def _check_on_all_nodes(
             remedy = f"change or delete the keys below {override(node, prefix)}/"
             if is_member(node):
                 raise InvalidValue(problem, subject=prefix, remedy=f"{remedy} first, or in the same transaction")
-            log.warning("%s, which is no member; %s before it joins", problem, remedy)
+            log.warning("%s, which is not a member; %s before it joins", problem, remedy)
 
 
 def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Callable[[str], bool]) -> None:
@@ -285,7 +285,7 @@ def document_of(model: type) -> dict[str, Value]:
         elif _inherits(model, "pydantic", "BaseModel"):
             schema = model.model_json_schema()  # type: ignore[attr-defined]
         else:
-            raise InvalidValue(f"{model!r:.80} is no msgspec struct and no pydantic model", subject="schema")
+            raise InvalidValue(f"{model!r:.80} is neither a msgspec struct nor a pydantic model", subject="schema")
     except (NameError, TypeError, ValueError, RuntimeError) as error:  # a field's type is undefined or has no schema
         raise InvalidValue(
             f"{model!r:.80} has no schema: {' '.join(str(error).split())[:300]}", subject="schema"
@@ -431,7 +431,7 @@ def _resolve(schema: Any, definitions: Mapping[str, Any], above: tuple[str, ...]
     if isinstance(reference, str):
         name = reference.removeprefix(_REFERENCE)
         if name in above:
-            raise InvalidValue(f"{name} contains itself: a schema cannot", subject="schema")
+            raise InvalidValue(f"{name} contains itself, which a schema cannot describe", subject="schema")
         beside = {keyword: each for keyword, each in schema.items() if keyword in ("description", "default", "title")}
         return {**_resolve(definitions[name], definitions, (*above, name)), **_resolve(beside, definitions, above)}
     if schema.get("contentEncoding") == "base64" or schema.get("format") == "binary":

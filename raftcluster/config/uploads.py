@@ -149,9 +149,9 @@ class Upload:
                 self._host.propose(NAME, command, deadline=min(left, UPLOAD_STALL_SECONDS))
                 return
         if has_deadline:
-            raise Unavailable("a large value could not be uploaded in time", subject=NAME, remedy="ask again")
+            raise Unavailable("a large value could not be uploaded in time", subject=NAME, remedy="try again")
         raise Unavailable(
-            f"the upload of a large value has not advanced for {UPLOAD_STALL_SECONDS:g} s",
+            f"the upload of a large value has made no progress for {UPLOAD_STALL_SECONDS:g} s",
             subject=NAME,
-            remedy="see `raftcluster status`, and ask again",
+            remedy="see `raftcluster status`, and try again",
         )

@@ -111,10 +111,10 @@ CATALOGUE: Final = {
             "6c93bf3a-0fd5-4537-8bf8-e3e1a4332842",
             "node-artefact",
             "info",
-            "the program was installed from artefact {artefact}",
+            "the program was installed from artifact {artefact}",
             (
                 "The node has started with a program installed by `setup`, `push` or the Debian package. "
-                "Equal hashes are equal programs."
+                "Equal hashes mean identical programs."
             ),
         ),
         EventKind(
@@ -129,7 +129,7 @@ CATALOGUE: Final = {
             "node-failed",
             "critical",
             "the node no longer takes part in the cluster: {reason}",
-            "The node has stopped because of an error. Repair the cause, then restart it.",
+            "The node has stopped because of an error. Fix the cause, then restart it.",
         ),
         EventKind(
             "b52163b4-bc72-4b00-9a5d-9db33689a9e9",
@@ -143,8 +143,8 @@ CATALOGUE: Final = {
             "2d1a3a0f-a090-4f3f-9b7f-3badef5c9f9c",
             "leader-lost",
             "warning",
-            "no leader since term {term}: there is no quorum, or an election",
-            "The node has known no leader for 2 seconds.",
+            "no leader since term {term}: there is no quorum, or an election is in progress",
+            "The node has not known a leader for 2 seconds.",
         ),
         EventKind(
             "f809ffd8-faea-4062-aac3-de8dce69785e",
@@ -152,7 +152,7 @@ CATALOGUE: Final = {
             "warning",
             "{code}: {text}",
             (
-                "An alarm has begun, on this or another member. `code` and `subject` identify it; "
+                "An alarm was raised on this or another member. `code` and `subject` identify it; "
                 "`level` is `warning` or `critical`."
             ),
             ("subject", "level"),
@@ -169,7 +169,7 @@ CATALOGUE: Final = {
             "a784b240-62ee-41c4-9c6e-96f35ecd9fbd",
             "alarm-command-failed",
             "error",
-            "the alarm command has failed for {alarm}: {reason}",
+            "the alarm command failed for {alarm}: {reason}",
             "One of three attempts to run the alarm command has failed. The node's log has the command's errors.",
         ),
         EventKind(
@@ -184,7 +184,7 @@ CATALOGUE: Final = {
             "storage-well",
             "notice",
             "storage has recovered",
-            "There is space again; the node takes part again.",
+            "Space is available again, and the node is participating in the cluster again.",
         ),
         EventKind(
             "eec70281-71ce-400d-addd-dadb8dc2e784",
@@ -198,8 +198,8 @@ CATALOGUE: Final = {
             "9c922998-ebf5-4bdf-9b17-f8771c10f600",
             "member-promoted",
             "notice",
-            "{member} has caught up and votes",
-            "A new member has caught up and votes.",
+            "{member} has caught up and is now a voter",
+            "A new member has caught up and is now a voter.",
             ("member_id",),
         ),
         EventKind(
@@ -237,7 +237,7 @@ CATALOGUE: Final = {
             "fcb2e5a9-90d0-42cc-aff2-45e42942a15e",
             "member-excluded",
             "critical",
-            "{member} takes no part in the cluster: {reason}; run raftcluster rejoin there",
+            "{member} is excluded from the cluster: {reason}; run raftcluster rejoin there",
             "A member's data must not be used. Recorded by every node that learns of it.",
             ("member_id",),
         ),
@@ -278,7 +278,7 @@ CATALOGUE: Final = {
             "token-used",
             "notice",
             "{member} has used token {token}",
-            "A token was used and is invalid from now on.",
+            "A token was used and is no longer valid.",
         ),
         EventKind(
             "f9019d7c-894c-42c9-81df-6a1057d3b87d",
@@ -330,7 +330,7 @@ CATALOGUE: Final = {
             "cluster-restored",
             "warning",
             (
-                "a new cluster was begun with the state of cluster {former_id} at entry {index}, by {author}, "
+                "a new cluster was created from the state of cluster {former_id} at entry {index}, by {author}, "
                 "reason: {reason}"
             ),
             "`raftcluster restore` has created a new cluster with this node. `checksum` is that of the backup.",
@@ -341,7 +341,8 @@ CATALOGUE: Final = {
             "cluster-recovered",
             "alert",
             (
-                "after a lost quorum this node goes on alone, without {removed}, as another cluster than {former_id}; "
+                "after losing quorum, this node continues alone, without {removed}, "
+                "as a new cluster that replaces {former_id}; "
                 "by {author}, reason: {reason}"
             ),
             (
@@ -369,13 +370,13 @@ CATALOGUE: Final = {
             "firewall-failed",
             "error",
             "table {table} cannot be kept up to date: {reason}",
-            "`nft` is missing or not permitted. Mutual TLS still refuses all but members.",
+            "`nft` is missing or not permitted. Mutual TLS still rejects everyone except members.",
         ),
         EventKind(
             "c36618c3-9247-44a8-93fd-ec8ebaf54395",
             "firewall-removed",
             "notice",
-            "table {table} is removed; the rule set is the one from before: {restored}",
+            "table {table} was removed; original rule set restored: {restored}",
             (
                 "The cluster was destroyed and the table deleted. "
                 "`restored` is `no` if other rules have changed since it was created; they are kept."
@@ -420,7 +421,7 @@ CATALOGUE: Final = {
             "warning",
             (
                 "revisions {first} to {last} of the configuration were made while this node was away, "
-                "some are no longer kept"
+                "and some are no longer kept"
             ),
             "Changes made while this node was down are no longer in the history. Other nodes have the events.",
         ),
@@ -429,13 +430,13 @@ CATALOGUE: Final = {
             "destroy-decided",
             "warning",
             "the cluster is being destroyed (event {event_id}, reason: {reason})",
-            "`raftcluster destroy` has begun. No other change is accepted any more.",
+            "`raftcluster destroy` has begun. No further changes are accepted.",
         ),
         EventKind(
             "8cf32ee6-f0ed-43fd-8d42-fe511ddd073b",
             "tombstone-accepted",
             "warning",
-            "the cluster was destroyed while this node was away (event {event_id}), as {source} proves",
+            "the cluster was destroyed while this node was away (event {event_id}), as proven by {source}",
             (
                 "The cluster was destroyed while this node was away. A majority has signed the proof; "
                 "the node removes itself."
@@ -467,7 +468,7 @@ CATALOGUE: Final = {
             "teardown-finished",
             "notice",
             "nothing of the cluster is left on this node (event {event_id})",
-            "Everything of the cluster is removed from this host.",
+            "Everything that belonged to the cluster has been removed from this host.",
         ),
     )
 }

@@ -150,7 +150,7 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
         found = [each for each in (*logs, Path(path) / EVENTS) if files(each)]
         if not found:
             raise StorageRefusal(
-                f"no node has recorded anything in {path}", subject=str(path), remedy="name its directory"
+                f"no node has recorded anything in {path}", subject=str(path), remedy="specify a node's data directory"
             )
         for each in found:
             yield from read(each)

@@ -113,7 +113,7 @@ class SystemLog:
                         socket.send_fds(sender, [b""], [descriptor], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
         except OSError as error:
             if not self.is_retried and not isinstance(error, FileNotFoundError | ConnectionRefusedError):
-                log.info("%s took no event: %s", path, error)
+                log.info("%s did not accept the event: %s", path, error)
             return False
         return True
 

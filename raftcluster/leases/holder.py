@@ -271,7 +271,7 @@ class Lease:
             return self
         if self._is_held_by_caller():
             caller = "task" if isinstance(current_caller(), asyncio.Task) else "thread"
-            text = f"{self.name} is held by this {caller} already"
+            text = f"{self.name} is already held by this {caller}"
             raise LeaseHeld(text, subject=self.name, remedy="a lease is not reentrant: pass on the one that you hold")
         text = f"{self.name} is held by another holder, or was released and its at_least has not passed yet"
         raise LeaseHeld(text, subject=self.name, remedy="skip the work, or pass wait= to wait for the lease")
@@ -319,7 +319,7 @@ class Lease:
     def _check_not_held(self) -> None:
         forks.notice()
         if not self._lost.is_set():
-            raise Rejected(f"{self.name} is held by this lease already", subject=self.name)
+            raise Rejected(f"{self.name} is already held by this lease", subject=self.name)
 
     def _seconds_to_wait(self, wait: float | None) -> float:
         return max(0.0, self._wait if wait is None else wait)  # Also maps NaN to 0.
@@ -331,7 +331,7 @@ class Lease:
     def _warn_of_self_deadlock(self, seconds: float) -> None:
         # Only warn: the caller may have handed the lease to another thread, which will release it.
         if seconds and self._is_held_by_caller():
-            log.warning("a thread or task waits for the lease %s, which it has acquired itself", self.name)
+            log.warning("a thread or task is waiting for the lease %s, which it already holds", self.name)
 
     def _poll(self) -> Outlook:
         return self._host.query(NAME, self._read_outlook)
@@ -421,7 +421,7 @@ class Lease:
             self._extend_validity(sent_at)
             self._renewal_sent_at = None
             self._table_changed = False
-            self._loss_reason = "its term has ended"
+            self._loss_reason = "its TTL has expired"
             if self._closed or self._clock() >= self._until:
                 return False
             self._lost.clear()
@@ -433,9 +433,9 @@ class Lease:
                 renewer.start()
             except RuntimeError as error:  # Out of threads.
                 self._lost.set()
-                self._loss_reason = "there was no thread to keep it"
-                text = f"{self.name} cannot be kept: {error}"
-                raise Unavailable(text, subject=self.name, remedy="ask again") from error
+                self._loss_reason = "its renewal thread could not be started"
+                text = f"{self.name} cannot be renewed: {error}"
+                raise Unavailable(text, subject=self.name, remedy="try again") from error
             self._renewer = renewer
             self._awaits_release = True
             self._acquirer = current_caller()
@@ -452,8 +452,8 @@ class Lease:
         try:
             self._renew_until_lost()
         except Exception as error:
-            log.exception("the renewal of the lease %s has failed", self.name)
-            self._lose(f"its renewal has failed with {type(error).__name__}")
+            log.exception("the renewal of the lease %s failed", self.name)
+            self._lose(f"its renewal failed with {type(error).__name__}")
         finally:
             end.set_result(None)
 
@@ -521,7 +521,7 @@ class Lease:
             try:
                 yield was_held
             except RaftclusterError as error:
-                log.info("the lease %s is not released but ends by itself: %s", self.name, error)
+                log.info("the lease %s could not be released, and will expire: %s", self.name, error)
 
     def _lose(self, why: str, *, notify: bool = True) -> None:
         """Mark the lease as lost if it is held, and call `on_lost` if `notify` is true."""

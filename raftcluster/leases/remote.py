@@ -41,7 +41,7 @@ class WorkerLeaseHost:
         """
 
         def refuse(*_: object, **__: object) -> NoReturn:
-            text = "this lease was made in another process and this is a fork of it"
+            text = "this lease was created in the parent of this forked process"
             raise Forked(text, subject="fork", remedy="call `worker.lease` after forking")
 
         self.propose = self.apropose = self.submit = self.query = self.aquery = refuse

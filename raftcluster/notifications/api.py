@@ -225,7 +225,7 @@ class Notifications:
 
     def _cursor(self, consumer: str | None, since: int | None, batch: int) -> Cursor[Notification]:
         if batch < 1:
-            raise Rejected(f"a batch of {batch}", subject="batch", remedy="1 or more")
+            raise Rejected(f"batch={batch} is invalid", subject="batch", remedy="give 1 or more")
         if since is not None:
             check_position(since)
         if consumer is not None:
@@ -259,8 +259,8 @@ async def _read(query: MachineQuery, after: int, limit: int) -> NotificationPage
     page = await query(partial(read_page, after=after, limit=limit))
     if page is None:
         raise FellBehind(
-            f"notifications after position {after} were dropped, there were too many",
+            f"notifications after position {after} were dropped because the stream was full",
             subject="notifications",
-            remedy="seek to where to go on",
+            remedy="seek to the position at which to continue",
         )
     return page

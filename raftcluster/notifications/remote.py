@@ -92,7 +92,7 @@ class RemoteNotifications(ApiPart):
         if consumer is None:
             return RemoteCursor(self._client, _FOLLOW, {"since": since}), None
         if batch < 1:
-            raise Rejected(f"a batch of {batch}", subject="batch", remedy="1 or more")
+            raise Rejected(f"batch={batch} is invalid", subject="batch", remedy="give 1 or more")
 
         async def aadvance(position: int) -> None:
             async with self._commits.take(is_local=False, deadline=limits.CALL_SECONDS):

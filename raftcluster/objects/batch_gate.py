@@ -50,7 +50,9 @@ class BatchGate:
         with self._lock:
             if not self._is_open:
                 if len(self._held) >= limits.PENDING_COMMANDS:
-                    raise Unavailable(f"too many batches wait for {FEATURE}", subject=FEATURE, remedy="ask again")
+                    raise Unavailable(
+                        f"too many batches are waiting for {FEATURE}", subject=FEATURE, remedy="try again"
+                    )
                 if not self._held:
                     self._supervised.new_thread(self._run).start()
                 self._held.append((proposal, then))
@@ -105,4 +107,4 @@ def _for_caller(error: RaftclusterError) -> RaftclusterError:
     """Return the error for a batch that was not sent because enabling the feature failed with `error`."""
     if isinstance(error, Rejected):
         return error
-    return Unavailable(f"{FEATURE} could not be enabled: {error.message}", subject=error.subject, remedy="ask again")
+    return Unavailable(f"{FEATURE} could not be enabled: {error.message}", subject=error.subject, remedy="try again")

@@ -34,7 +34,7 @@ def named(kind: type[R], name: str) -> type[R]:
     if not inspect.isclass(base) or not issubclass(base, Replicated):
         raise invalid("kind", kind, "give a replicated class, such as Counter or Dict[str, int]")
     if not isinstance(name, str):
-        raise invalid("name", name, "give a text")
+        raise invalid("name", name, "give a string")
     # The class belongs to the caller's module, where the replay of `testing.Cluster` looks for it.
     module = sys._getframe(1).f_globals.get("__name__")
     return types.new_class(

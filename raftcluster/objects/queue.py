@@ -619,7 +619,7 @@ class Queue(Replicated, Generic[V]):
             return False
 
     def __warn_of_unreadable(self, id: int, error: Rejected) -> None:
-        text = "item %d of %s cannot be read, and was passed over (take has raised: %s); %s"
+        text = "item %d of %s cannot be read, and was skipped (take raised: %s); %s"
         log.warning(text, id, self.name, error, "correct upgrade= or the item's class, or acknowledge the item")
 
     def __report_unreadable(self, ids: list[int]) -> None:

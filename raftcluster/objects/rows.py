@@ -284,7 +284,7 @@ def inspect_row(table: str, key: bytes, value: bytes) -> None:
         unpack(value[HEAD.size :])
     elif table == EXPIRY:
         if value or 0 not in key[NUMBER.size :]:
-            raise ValueError("no expiry of a row")
+            raise ValueError("malformed expiry row")
     elif table == CHANGES:
         changed_key, _ = unpack(value)
         decode_key(changed_key)

@@ -115,7 +115,7 @@ def _misreadings(new: Definition, name: str, signature: str, version: int) -> li
     if not _can_read_keys(key, table):
         text = f"the keys of {new.name}.{name} are {key} in version {version}, and would be {table.key.text}"
         remedy = (
-            "keep the type of the keys, and copy the rows to a new table or object in commands; or begin with an "
+            "keep the type of the keys, and copy the rows to a new table or object in commands; or start with an "
             f'empty table: declare it with stored_as="{name}{new.version}", and give the class dropped=["{name}"]'
         )
         errors.append(Rejected(text, subject=name, remedy=remedy))
@@ -124,14 +124,14 @@ def _misreadings(new: Definition, name: str, signature: str, version: int) -> li
             errors.append(_unreadable(table, version, value, fault))
         elif fault.kind == "varying":
             path = ".".join((table.label, *fault.fields))
-            text = f"the default_factory of the new field {path} may give each read of a row of version {version} "
+            text = f"the default_factory of the new field {path} may return a different value "
             remedy = f"{_upgrade_remedy(table, version)} and computes the field from it, or give it a constant default"
-            errors.append(Rejected(text + "another value", subject=path, remedy=remedy))
+            errors.append(Rejected(f"{text}on each read of a row of version {version}", subject=path, remedy=remedy))
     return errors
 
 
 def _lost(new: Definition, text: str, path: str, rename: str) -> Rejected:
-    remedy = f'to keep the data, {rename}; to give it up, give the class {new.kind.__name__} dropped=["{path}"]'
+    remedy = f'to keep the data, {rename}; to discard it, give the class {new.kind.__name__} dropped=["{path}"]'
     return Rejected(f"{text}, whose data would be lost", subject=path, remedy=remedy)
 
 

@@ -148,5 +148,5 @@ def _has_values(command: Value, result: Value) -> bool:
 
 def _result_of_other_version(method: str) -> NotRepeatable:
     text = f"another version of {method} has run under this request id, and upgrade= does not convert its result"
-    remedy = "the command was applied; to get its result, repeat it with the version of the class that made it first"
+    remedy = "the command was applied; to get its result, retry it with the version of the class that first sent it"
     return NotRepeatable(text, subject="result", remedy=remedy)

@@ -170,5 +170,5 @@ def _encoding_of_parameter(upgrade: Callable[[Any], Any], scope: Scope) -> Encod
     """Return the encoding of an upgrade function's parameter, which is the old value type."""
     hints = [hint for name, hint in scope.hints(upgrade).items() if name != "return"]
     if len(hints) != 1:
-        raise Mismatch("an upgrade takes the old value", "write a function with one annotated parameter")
+        raise Mismatch("an upgrade function must accept the old value", "write a function with one annotated parameter")
     return encoding_of(hints[0], scope)

@@ -18,7 +18,7 @@ def twin_of(handle: object, name: str) -> Any:
     if isinstance(found, Method):
         return getattr(handle, name[1:]).acall
     if callable(found):
-        text += f": {name[1:]} is no command or read, so write an `async def {name}`, or use asyncio.to_thread"
+        text += f": {name[1:]} is not a command or read, so write an `async def {name}`, or use asyncio.to_thread"
     raise AttributeError(text, name=name, obj=handle)
 
 
@@ -27,7 +27,7 @@ def has_twin(method: F) -> F:
     name = method.__name__
 
     def acall(*_: object, **__: object) -> NoReturn:
-        raise AttributeError(f"{name} is no command or read, and has no acall: from asyncio, use a{name}(...)")
+        raise AttributeError(f"{name} is not a command or read, and has no acall: from asyncio, use a{name}(...)")
 
     method.acall = acall  # type: ignore[attr-defined]
     return method

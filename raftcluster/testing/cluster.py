@@ -244,7 +244,7 @@ class Cluster:
         self._sides = sides
         for node in self._healthy().values():
             node.mesh.recheck()
-        self._wait(self._is_partitioned, "the links between the groups to end")
+        self._wait(self._is_partitioned, "the links between the groups to close")
         self._wait_for_majority()
 
     def heal(self) -> None:
@@ -261,7 +261,7 @@ class Cluster:
             Rejected: `seconds` is negative, or the total of all advances would exceed about 2,000 years.
         """
         if type(seconds) not in (int, float) or not 0 <= seconds * 1000 < limits.TIME_MS / 2 - self._advanced_ms:
-            raise invalid("seconds", seconds, "give 0 or more, and at most 2,000 years in all")
+            raise invalid("seconds", seconds, "give 0 or more, and at most 2,000 years in total")
         self._advanced_ms += math.ceil(seconds * 1000)
         if (leader := self._wait_for_majority()) is not None:
             self._wait(partial(self._mark, leader), "an entry with the new time")
@@ -535,7 +535,7 @@ def _check_extensions(extensions: object) -> None:
             raise Rejected(
                 f"each node needs its own instance of the extension {kind}",
                 subject="extensions",
-                remedy=f"give the class, or a function that makes one: extensions=[{kind}]",
+                remedy=f"give the class, or a function that creates one: extensions=[{kind}]",
             )
 
 

@@ -124,7 +124,7 @@ def _import(recipe: Recipe) -> ModuleType:
             return importlib.import_module(recipe.module)
     spec = importlib.util.spec_from_file_location(recipe.module, recipe.file)
     if spec is None or spec.loader is None:
-        raise ImportError(f"{recipe.file} is no module")
+        raise ImportError(f"{recipe.file} is not a Python module")
     module = importlib.util.module_from_spec(spec)
     sys.modules[recipe.module] = module
     try:

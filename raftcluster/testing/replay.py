@@ -171,13 +171,13 @@ def _run_process(job: Path, answer: Path, environment: _Environment, seconds: fl
                 check=False,
             )
     except subprocess.TimeoutExpired:
-        return f"has not ended within {seconds:.0f} s"
+        return f"did not finish within {seconds:.0f} s"
     except OSError as error:
-        return f"has not started: {error}"
+        return f"failed to start: {error}"
     if process.returncode == 0 and exists(answer):
         return ""
     lines = output.read_text(errors="replace").strip().splitlines() or ["no message"]
-    return f"has ended with status {process.returncode}: {lines[-1]}"
+    return f"exited with status {process.returncode}: {lines[-1]}"
 
 
 def _is_confirmed(position: int, answers: list[ReplayAnswer]) -> bool:
@@ -246,7 +246,7 @@ def _describe_deviation(call: MachineCall, deviation: Deviation) -> str:
     recipe = call.recipe
     objects = [recipe.name] if recipe.is_object else []
     tables = {describe_table(f"{recipe.name}.{table}", key, objects) for table, key in deviation.writes}
-    return f"leaves other rows in {' and '.join(sorted(tables))}"
+    return f"leaves different rows in {' and '.join(sorted(tables))}"
 
 
 def _describe_result(packed: bytes) -> str:

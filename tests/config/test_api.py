@@ -147,7 +147,7 @@ def test_local_values_are_not_in_the_log(host: LocalHost, config: Config) -> Non
     assert config.keys("local/") == []
     with pytest.raises(Rejected, match="not set on this node"):
         config.local.delete("local/schedule/scan")
-    with pytest.raises(Rejected, match="is the cluster's"):
+    with pytest.raises(Rejected, match="is a cluster-wide key"):
         config.local.set("antispam/threshold", 1)
     with pytest.raises(Rejected, match="cannot be a set"):
         config.local.set("local/a", {1})

@@ -187,7 +187,7 @@ def test_the_override_of_a_host_that_is_no_member_blocks_no_change(configs, libr
     config.set(f"{prefix}/high", 4, node="retired")
     config.set(f"{prefix}/low", 5)
     assert load(config, prefix).low == 5
-    assert "with the overrides of retired, which is no member" in caplog.text
+    assert "with the overrides of retired, which is not a member" in caplog.text
 
 
 def test_the_overrides_of_a_host_that_is_no_member_can_be_deleted_in_any_order(configs, library, prefix):

@@ -57,7 +57,7 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
         assert {each["artefact"] for each in told["hosts"]} == {told["artefact"]}
         assert {each["generation"] for each in told["hosts"]} == {2}
         for machine in site.machines:
-            assert f"installed from artefact {told['artefact']}" in machine.said(f"{PREFIX}/bin/raftcluster", "events")
+            assert f"installed from artifact {told['artefact']}" in machine.said(f"{PREFIX}/bin/raftcluster", "events")
 
         assert site.machines[2].said("systemctl", "show", "-P", "Type", "raftcluster") == "notify\n"
 

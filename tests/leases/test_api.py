@@ -63,9 +63,9 @@ def test_a_with_block_holds_the_lease(leases: Leases) -> None:
     with leases("job") as lease:
         assert lease.held and lease.token == 1 and lease.seconds_left > 5
         assert [(each.name, each.token, each.released) for each in leases.list()] == [("job", 1, False)]
-        with pytest.raises(LeaseHeld, match="held by this thread already"), leases("job"):
+        with pytest.raises(LeaseHeld, match="already held by this thread"), leases("job"):
             raise AssertionError("two have it")
-        with pytest.raises(Rejected, match="held by this lease already"):
+        with pytest.raises(Rejected, match="already held by this lease"):
             lease.acquire()
     assert not holds(lease) and lease.wait_lost(0) and leases.list() == []
     with pytest.raises(LeaseLost, match="it was released"):
@@ -314,7 +314,7 @@ def test_any_other_block_whose_lease_was_lost_ends_with_a_warning(
 
 def test_only_the_holding_thread_is_told_that_it_holds_the_lease(leases: Leases) -> None:
     with ThreadPoolExecutor() as pool, leases("job"):
-        with pytest.raises(LeaseHeld, match="held by this thread already") as caught, leases("job", wait=0.01):
+        with pytest.raises(LeaseHeld, match="already held by this thread") as caught, leases("job", wait=0.01):
             raise AssertionError("two have it")
         assert "not reentrant" in caught.value.remedy
         assert not leases("job").acquire()
@@ -336,7 +336,7 @@ def test_the_former_holder_is_told_of_at_least(leases: Leases) -> None:
 def test_only_the_holding_task_is_told_that_it_holds_the_lease(leases: Leases) -> None:
     async def work() -> None:
         async with leases("job"):
-            with pytest.raises(LeaseHeld, match="held by this task already"):
+            with pytest.raises(LeaseHeld, match="already held by this task"):
                 await leases("job").__aenter__()
             with pytest.raises(LeaseHeld, match="held by another"):
                 await asyncio.create_task(leases("job").__aenter__())
@@ -349,7 +349,7 @@ def test_a_thread_may_wait_for_a_lease_that_it_has_handed_on(leases: Leases, cap
     assert first.acquire()
 
     def release_after_the_warning() -> None:
-        eventually(lambda: "waits for the lease job, which it has acquired itself" in caplog.text)
+        eventually(lambda: "is waiting for the lease job, which it already holds" in caplog.text)
         first.release()
 
     with ThreadPoolExecutor() as pool:

@@ -161,7 +161,7 @@ def test_a_holder_is_told_when_the_renewal_of_its_lease_fails(monkeypatch: pytes
         lease = node.lease("job", on_lost=reasons.append)
         monkeypatch.setattr(lease, "_renew_until_lost", fail)
         lease.acquire()
-        assert eventually(lambda: reasons) == ["its renewal has failed with PlantedError"]
+        assert eventually(lambda: reasons) == ["its renewal failed with PlantedError"]
 
 
 def test_the_servers_do_not_fail_in_silence(

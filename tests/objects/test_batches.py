@@ -204,7 +204,7 @@ def test_a_batch_that_was_sent_is_not_applied_again_and_takes_no_more_calls():
     batch = filled(bank.book, [("anna",)])
     assert batch.call() == [1]
     assert batch.call() == [1]
-    with pytest.raises(Rejected, match=r"this batch of bank.book has been sent \(make a new one\)"):
+    with pytest.raises(Rejected, match=r"this batch of bank.book has already been sent \(create a new batch\)"):
         batch.add("anna")
     assert bank.total() == 1
 

@@ -157,11 +157,11 @@ def test_a_repeated_block_counts_once_however_often_it_reads(cluster, item):
 
 def test_only_a_node_announces(cluster, host):
     false = (".announce", ANNOUNCEMENT.encode(Announcement("x", {1: {"other": "() -> None"}}, {"x": "x"}, 10**9)))
-    with pytest.raises(Rejected, match="only a node sends"):
+    with pytest.raises(Rejected, match="only a node may send"):
         host.propose("stock", false)
-    with pytest.raises(Rejected, match="only a node sends"):
+    with pytest.raises(Rejected, match="only a node may send"):
         asyncio.run(host.apropose("stock", false))
-    with pytest.raises(Rejected, match="only a node sends"):
+    with pytest.raises(Rejected, match="only a node may send"):
         cluster[0].submit("stock", false, print)
 
 

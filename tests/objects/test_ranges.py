@@ -78,9 +78,9 @@ def test_a_backward_scan_continues_after_a_page_that_large_rows_have_filled():
 def test_a_node_of_release_0_2_is_named_as_the_reason(monkeypatch):
     numbers, _ = handle(Numbers)
     monkeypatch.delitem(definition._ROW_READS, ".back")
-    with pytest.raises(Rejected, match=r"cannot scan table backwards, because it runs release 0\.2"):
+    with pytest.raises(Rejected, match=r"cannot scan table backward, because it runs release 0\.2"):
         next(reversed(numbers))
-    with pytest.raises(Rejected, match=r"cannot scan table backwards, because it runs release 0\.2"):
+    with pytest.raises(Rejected, match=r"cannot scan table backward, because it runs release 0\.2"):
         asyncio.run(collect(numbers.akeys(reverse=True)))
 
 

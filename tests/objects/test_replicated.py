@@ -214,10 +214,10 @@ def test_a_result_of_another_type_names_the_command():
     [
         ("def __init__(self): self.count = 0", "__init__: attributes are not replicated.*Table"),
         ("counts = {}", "counts: it would not be replicated.*upper case"),
-        ("@command\n async def f(self) -> None: ...", r"f: a node awaits nothing.*acall"),
+        ("@command\n async def f(self) -> None: ...", r"f: a command or read cannot be async.*acall"),
         ("@command\n def f(self, user) -> None: ...", "f: user: it has no annotation"),
         ("@command\n def f(self): ...", "f: the result: it has no annotation"),
-        ("@command\n def f(self, *users: str) -> None: ...", "take a list"),
+        ("@command\n def f(self, *users: str) -> None: ...", "accept a list"),
         ("@command\n def f(self, limit: int = None) -> None: ...", "f: limit: None where int"),
         ("@read\n def f(self) -> complex: ...", "complex cannot be encoded.*dataclasses"),
         ("@read\n def f(self) -> 'Later': ...", "'Later' is not defined.*define or import it before"),

@@ -153,7 +153,7 @@ def test_a_repetition_gets_no_value_of_the_other_version(cluster):
         assert attempt(Sizes2(host), "late") == 5
         assert_withheld(Sizes2(host), "early")
         assert_withheld(Sizes(host), "late")
-        with once("batch"), pytest.raises(OutcomeUnknown, match="the class that made it first"):
+        with once("batch"), pytest.raises(OutcomeUnknown, match="the class that first sent it"):
             batch_of(Sizes2(host).setdefault, "batch", 5).call()
 
 

@@ -92,7 +92,7 @@ def test_each_command_that_would_split_real_hosts_is_named() -> None:
     commands = ["set_order", "hashed", "seconds", "today", "year", "month", "local_hour", "pid"]
     named = [each.strip().partition("(")[0] for each in findings]
     assert named == ["Pids.tick", *(f"Careless.{each}" for each in commands), "Pids.apply"]
-    assert "leaves other rows in table 'rows' of machine 'careless'" in findings[1]
+    assert "leaves different rows in table 'rows' of machine 'careless'" in findings[1]
     assert "Careless.hashed(user='anna') returns " in findings[2]
 
 
@@ -160,7 +160,7 @@ def test_a_process_that_fails_is_reported_and_fails_no_test(monkeypatch: pytest.
         Careful(cluster[0]).limit()
         monkeypatch.setattr(sys, "executable", "/bin/false")
         (warning,) = shown_by_check(cluster)
-    assert "the other process has ended with status 1" in warning
+    assert "the other process exited with status 1" in warning
 
 
 def test_a_script_without_a_guard_is_replayed_but_does_not_run_again(tmp_path: Path) -> None:
