@@ -72,7 +72,7 @@ _NODE_FIELDS: Final[dict[str, type]] = {
 }
 """Required fields of node.json, and their types."""
 _CREATION_REMEDY: Final = (
-    "raftcluster init or join; a member that has lost its data joins with a token of raftcluster members replace"
+    "raftcluster init or join; a member that lost its data joins with a token from raftcluster members replace"
 )
 
 
@@ -169,7 +169,9 @@ class DataDirectory:
         with refusals(root):
             found = is_file(root / "VERSION")
         if not found:
-            raise StorageRefusal(f"{root} is no data directory", subject=str(root), remedy="name another one with -C")
+            raise StorageRefusal(
+                f"{root} is not a data directory", subject=str(root), remedy="specify another one with -C"
+            )
         return cls(root, None)
 
     def add_folders(self, names: Iterable[str]) -> None:
@@ -230,7 +232,9 @@ class DataDirectory:
         file = self.path / "node.json"
         node = read_object(file)
         if node is None:
-            raise StorageRefusal(f"{self.path} belongs to no node yet", subject=str(file), remedy=_CREATION_REMEDY)
+            raise StorageRefusal(
+                f"{self.path} does not belong to a node yet", subject=str(file), remedy=_CREATION_REMEDY
+            )
         check_node(node, file)
         return node
 
@@ -270,7 +274,7 @@ def check_version(root: Path) -> None:
     May also raise `OSError`.
     """
     file = root / "VERSION"
-    rewrite = f"if no later version has run here, write it again: {shlex.join(['echo', VERSION])} > "
+    rewrite = f"if no later version has run here, recreate it: {shlex.join(['echo', VERSION])} > "
     rewrite += shlex.quote(str(file))
     try:
         version = read_file(file).decode("utf-8", "replace")[:80].strip()
@@ -278,13 +282,13 @@ def check_version(root: Path) -> None:
         if exists(root / "node.json"):
             raise StorageRefusal(f"{file} is missing", subject=str(root), remedy=rewrite) from error
         remedy = f"create it: {_CREATION_REMEDY}"
-        raise StorageRefusal(f"{root} is no data directory", subject=str(root), remedy=remedy) from error
+        raise StorageRefusal(f"{root} is not a data directory", subject=str(root), remedy=remedy) from error
     if version != VERSION:
         other_version = "install the version that wrote it, or join again with an empty directory"
         raise DataVersion(
-            f"{root} was written as {version!r}, this program reads {VERSION!r}",
+            f"{root} has the format {version!r}, but this program reads {VERSION!r}",
             subject=str(root),
-            remedy=f"{file} is cut short; {rewrite}" if VERSION.startswith(version) else other_version,
+            remedy=f"{file} is truncated; {rewrite}" if VERSION.startswith(version) else other_version,
         )
 
 
@@ -295,7 +299,7 @@ def _check_unused(root: Path) -> None:
         raise _exists_error(root)
     if unexpected := present - _LEFTOVER_NAMES:
         raise StorageRefusal(
-            f"{root} is not empty: it holds {min(unexpected)}", subject=str(root), remedy="name another directory"
+            f"{root} is not empty: it contains {min(unexpected)}", subject=str(root), remedy="choose another directory"
         )
 
 
@@ -308,7 +312,7 @@ def _is_new(root: Path) -> bool:
 
 
 def _exists_error(root: Path) -> StorageRefusal:
-    return StorageRefusal(f"{root} is a data directory already", subject=str(root), remedy="open it, or name another")
+    return StorageRefusal(f"{root} is already a data directory", subject=str(root), remedy="open it, or choose another")
 
 
 def files_below(folder: Path) -> list[Path]:
@@ -338,7 +342,7 @@ def open_file(file: str | os.PathLike[str]) -> BinaryIO:
     if stat.S_ISREG(os.fstat(opened.fileno()).st_mode):
         return opened
     opened.close()
-    raise OSError(errno.EINVAL, "it is no regular file", os.fspath(file))
+    raise OSError(errno.EINVAL, "not a regular file", os.fspath(file))
 
 
 def read_file(file: Path) -> bytes:
@@ -381,7 +385,7 @@ def read_object(file: Path) -> dict[str, Any] | None:
         except (ValueError, RecursionError) as error:
             raise damaged(file, f"it is not JSON: {error}") from error
     if not isinstance(found, dict):
-        raise damaged(file, "it is no JSON object")
+        raise damaged(file, "it is not a JSON object")
     return found
 
 
@@ -486,4 +490,4 @@ def refusals(path: Path) -> Iterator[None]:
             raise StorageFull(reason, subject=str(path), remedy="free disk space") from error
         if error.errno == errno.EIO:
             raise StorageFailed(reason, subject=str(path), remedy="check the disk") from error
-        raise StorageRefusal(reason, subject=str(path), remedy="name a directory that can be used") from error
+        raise StorageRefusal(reason, subject=str(path), remedy="choose a usable directory") from error

@@ -13,7 +13,7 @@ from typing import Final
 from raftcluster.errors import MissingPrivilege, StorageFailed, StorageFull
 from raftcluster.internal import limits
 
-REBUILD: Final = "stop this node and let it join again: raftcluster rejoin"
+REBUILD: Final = "stop this node and rejoin it to the cluster: raftcluster rejoin"
 
 LOG_RESERVE_SHARE: Final = 1 / 4
 """Fraction of the disk reserve that ordinary log writes leave free.
@@ -46,7 +46,7 @@ def full(path: Path, reason: str) -> StorageFull:
 
 def failed(path: Path, text: str) -> StorageFailed:
     """Return the error for a disk failure, after which the disk's contents are unknown."""
-    return StorageFailed(text, subject=str(path), remedy="check the disk, restart the node")
+    return StorageFailed(text, subject=str(path), remedy="check the disk, then restart the node")
 
 
 class CorruptData(StorageFailed):

@@ -271,7 +271,7 @@ def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]
             if (length := file.stat().st_size) < _file_bytes(env):
                 verdict = is_truncated(file)
                 if verdict:
-                    raise disk.corrupt(path, f"{DATA} is cut short: it has {length} of {_file_bytes(env)} bytes")
+                    raise disk.corrupt(path, f"{DATA} is truncated: it has {length} of {_file_bytes(env)} bytes")
                 if verdict is None:  # A short file of another format can only be read safely at its full length.
                     _extend_short_file(file, env)
             with env.begin() as transaction:
@@ -286,7 +286,7 @@ def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]
 def _check_regular(file: Path) -> None:
     """Raise `StorageFailed` if the data file is not a regular file. LMDB would block on a pipe."""
     if os.path.exists(file) and not os.path.isfile(file):
-        raise disk.corrupt(file.parent, f"{DATA} is no regular file")
+        raise disk.corrupt(file.parent, f"{DATA} is not a regular file")
 
 
 def _extend_short_file(file: Path, env: lmdb.Environment) -> None:
@@ -313,7 +313,7 @@ def _refusal(path: Path, error: lmdb.Error) -> RaftclusterError:
     if reason.endswith(os.strerror(errno.EIO)) and not disk.has_space(path):
         return disk.full(path, reason)
     if isinstance(error, _UNSUITABLE):
-        return Rejected(f"{path} cannot hold it: {reason}", subject=str(path))
+        return Rejected(f"{path} cannot store the data: {reason}", subject=str(path))
     if isinstance(error, _CORRUPT):
         return disk.corrupt(path, reason)
     if reason.endswith((os.strerror(errno.EACCES), os.strerror(errno.EPERM), os.strerror(errno.EROFS))):

@@ -85,7 +85,7 @@ class FilterBuilder:
             try:
                 _read_keys(transaction, state, draft)
             except LmdbError as error:  # The node works without a filter, and stops only if it needs a damaged page.
-                logger.warning("the table %s gets no filter: %s", draft.table, state.env.refusal(error))
+                logger.warning("cannot build a Bloom filter for table %s: %s", draft.table, state.env.refusal(error))
                 self._unreadable.add(draft.table)
                 self._draft = None
         if draft.unread:

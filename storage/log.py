@@ -92,7 +92,7 @@ class StoredLog:
         if self.damage:
             raise disk.corrupt(self.path, self.damage)
         if self.frames < frames:
-            raise disk.corrupt(self.path, f"its end is missing: it has {self.frames} frames, and had {frames}")
+            raise disk.corrupt(self.path, f"its end is missing: it has {self.frames} frames, but had {frames}")
 
 
 def segment_files(path: Path) -> list[Path]:
@@ -108,9 +108,9 @@ def read_log(path: Path) -> StoredLog:
     try:
         for file in files:
             if not _SEGMENT_NAME.fullmatch(file.name):
-                raise Damage(f"{file.name} is no name of a segment")
+                raise Damage(f"{file.name} is not a valid segment name")
             if not is_file(file):
-                raise Damage(f"{file.name} is no regular file")
+                raise Damage(f"{file.name} is not a regular file")
             data = read_file(file)
             number = int(file.stem, 16)
             stored.end = replay.add(data, number)
@@ -321,7 +321,7 @@ class LogStore:
             try:
                 ahead.start()
             except RuntimeError as error:  # Fall back to filling the segment when it is needed.
-                logger.info("the next segment of the log is not prepared: %s", error)
+                logger.info("cannot preallocate the next log segment: %s", error)
             else:
                 self._ahead = ahead
 
@@ -342,7 +342,7 @@ class LogStore:
         )
         if bounded and sum(each.length for each in self._segments) + length > self._most_bytes:
             self._next_segment = new
-            raise disk.full(self._path, f"the log has {self._most_bytes} bytes")
+            raise disk.full(self._path, f"the log has reached its limit of {self._most_bytes} bytes")
         if new is None or new.length < length:
             self._create_next_segment(length)
         path = self._path / f"{self._place.sequence:016x}{SUFFIX}"
@@ -394,7 +394,9 @@ class LogStore:
                 try:
                     self._segments[0].path.unlink(missing_ok=True)
                 except OSError as error:  # The records are durable regardless.
-                    logger.warning("%s stays until the log is cut again: %s", self._segments[0].path, error)
+                    logger.warning(
+                        "cannot remove %s; retrying at the next log compaction: %s", self._segments[0].path, error
+                    )
                     break
                 self._segments = self._segments[1:]
 
@@ -405,7 +407,7 @@ class LogStore:
                 half_full_after = time.monotonic() - self._segment_started_at
                 self._next_segment = self._create_next_segment(self._next_segment_length(2 * half_full_after))
         except (OSError, StorageFull) as error:
-            logger.info("the next segment of the log is not prepared: %s", error)
+            logger.info("cannot preallocate the next log segment: %s", error)
 
     def _create_next_segment(self, length: int) -> _Segment:
         """Durably create the file `NEXT`, filled with zeros.

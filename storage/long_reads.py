@@ -159,7 +159,7 @@ class LongReads:
             if read.error is not None:
                 raise read.error
             if read.view.env.is_closed:
-                raise Unavailable("a snapshot has replaced the tables", subject=str(self._path), remedy="ask again")
+                raise Unavailable("a snapshot has replaced the tables", subject=str(self._path), remedy="try again")
             read.note_progress()
             yield
 
@@ -202,16 +202,16 @@ class LongReads:
 
     def _no_space_error(self) -> StorageFull:
         return StorageFull(
-            f"a backup, copy or verification of {self._path} was ended unfinished: "
-            "the file of the tables grows while it is read, and too little space is left for that",
+            f"a backup, copy or verification of {self._path} was aborted: "
+            "the tables' file grows while it is being read, and there is not enough space left",
             subject=str(self._path),
             remedy="free space on that disk, or try again with a faster destination or at a quieter time",
         )
 
     def _stalled(self, seconds: float, grown_bytes: int) -> Unavailable:
         return Unavailable(
-            f"a backup, copy or verification of {self._path} was ended unfinished: its destination took nothing "
-            f"for {seconds:.0f} s, while the file of the tables grew by {grown_bytes // MIB} MiB",
+            f"a backup, copy or verification of {self._path} was aborted: its destination accepted no data "
+            f"for {seconds:.0f} s, while the tables' file grew by {grown_bytes // MIB} MiB",
             subject=str(self._path),
             remedy="check the pipe, disk or host that receives it, and try again",
         )

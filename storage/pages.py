@@ -150,6 +150,6 @@ def _rows(file: BinaryIO, meta: _Meta, root: int, database_flags: int = 0) -> It
 
 def _read(file: BinaryIO, offset: int, length: int) -> bytes:
     if offset + length > file.seek(0, os.SEEK_END):
-        raise ValueError("it is cut short, or refers to data beyond its end")
+        raise ValueError("it is truncated, or refers to data beyond its end")
     file.seek(offset)
     return file.read(length)

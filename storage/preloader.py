@@ -62,6 +62,6 @@ class Preloader:
                 os.posix_fadvise(file.fileno(), self._position, PIECE_BYTES, os.POSIX_FADV_WILLNEED)
                 os.sendfile(nowhere.fileno(), file.fileno(), self._position, PIECE_BYTES)
         except OSError as error:  # Preloading is optional. The node reports a broken disk when it needs a page.
-            log.warning("%s is not read in advance: %s", self._file, error.strerror)
+            log.warning("cannot preload %s: %s", self._file, error.strerror)
             self._end = 0
         self._position += PIECE_BYTES

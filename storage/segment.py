@@ -122,7 +122,7 @@ def torn_length(data: bytes, position: SegmentPosition) -> int:
         raise Damage(f"frame {position.sequence} fails its checksum")
     head_end = position.offset + HEAD_BYTES
     if not has_head and last > head_end and all(has_data for start, has_data in written if start < head_end):
-        raise Damage(f"frame {position.sequence} fails its checksum in its head")
+        raise Damage(f"frame {position.sequence} fails its header checksum")
     if last > end or (not has_head and _has_later_frames(data, position, last)):
         raise Damage(f"frame {position.sequence} fails its checksum, and others follow")
     return end - position.offset
@@ -259,7 +259,7 @@ class Replay:
             self.newest = end.offset
             end = position
         if not end.offset:
-            raise Damage(f"frame {number}, a segment's first, fails its checksum")
+            raise Damage(f"frame {number}, the first of its segment, fails its checksum")
         self._next_sequence = end.sequence
         return end
 
@@ -273,7 +273,7 @@ class Replay:
             self._before_gap = self._before_gap or self._entries
             self._entries = []
         elif state != self.state:
-            raise Damage(f"a segment begins with {state} and should with {self.state}")
+            raise Damage(f"a segment begins with {state} instead of {self.state}")
 
     def _apply(self, records: list[Any]) -> None:
         for record in records:

@@ -131,7 +131,9 @@ class Acceptor:
                 if stream.member is not None:
                     self._trust.admit(stream.member)
             except Refused as refused:
-                LOGGER.info("stream with %s (%s) ends: %s", self._trust.label(stream.peer), stream.address, refused)
+                LOGGER.info(
+                    "closing the stream with %s (%s): %s", self._trust.label(stream.peer), stream.address, refused
+                )
                 stream.abort()
 
     def close(self) -> None:
@@ -162,7 +164,7 @@ class Acceptor:
     def _greet_joiner(self, stream: Stream, credentials: Credentials, host: str, deadline: float) -> str:
         """Exchange hellos with a peer that has no certificate."""
         if not self._rate.take(host):
-            raise Refused("rate", "too many connections without a certificate", remedy="wait some seconds")
+            raise Refused("rate", "too many connections without a certificate", remedy="wait a few seconds")
         ours = self._trust.hello(JOIN)
         ours.pop(handshake.ROSTER, None)  # An attacker could use it to test guesses of the secret.
         stream.send({**ours, "root": credentials.root}, deadline - time.monotonic())

@@ -243,7 +243,7 @@ def issue(
     subjects = {node_id: SubjectId(cluster_id, generation, node_id) for node_id in requests}
     keys = {node_id: _require_p256(_parse_request(pem).public_key()) for node_id, pem in requests.items()}
     if len({_public_der(key) for key in keys.values()}) != len(keys):
-        raise Rejected("two nodes have the same key", subject=cluster_id, remedy="make one key per node")
+        raise Rejected("two nodes have the same key", subject=cluster_id, remedy="create a separate key for each node")
     now = (at or datetime.datetime.now(datetime.UTC)).replace(microsecond=0)
     root_key = ec.generate_private_key(ec.SECP256R1())
     failpoints.reach("mint.key")
@@ -375,14 +375,14 @@ def verify_token_signature(public_key: bytes, message: bytes, signature: bytes) 
     try:
         ed25519.Ed25519PublicKey.from_public_bytes(public_key).verify(signature, message)
     except (InvalidSignature, ValueError) as error:
-        raise Rejected("the token's signature is wrong", subject="token", remedy="ask for a new token") from error
+        raise Rejected("the token's signature is invalid", subject="token", remedy="ask for a new token") from error
 
 
 # --- parsing and checks
 
 
 def _bad_token(why: str) -> Rejected:
-    return Rejected(f"not a valid token: {why}", subject="token", remedy="copy all of the line that `invite` printed")
+    return Rejected(f"not a valid token: {why}", subject="token", remedy="copy the whole line that `invite` printed")
 
 
 def _encode(raw: bytes) -> str:
@@ -423,7 +423,7 @@ def _verify(key: ec.EllipticCurvePublicKey, message: bytes, signature: bytes) ->
     try:
         key.verify(signature, message, ec.ECDSA(hashes.SHA256()))
     except InvalidSignature as error:
-        raise Rejected("the signature is wrong", subject="signature") from error
+        raise Rejected("the signature is invalid", subject="signature") from error
 
 
 def _parse_request(pem: bytes) -> x509.CertificateSigningRequest:
@@ -473,9 +473,9 @@ def _subject(certificate: x509.Certificate) -> SubjectId:
     try:
         names = list(certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
     except (x509.ExtensionNotFound, ValueError) as error:
-        raise Rejected("the certificate names no node", subject="certificate") from error
+        raise Rejected("the certificate does not name a node", subject="certificate") from error
     if len(names) != 1 or not isinstance(names[0], x509.UniformResourceIdentifier):
-        raise Rejected("the certificate has other names than one URI", subject="certificate")
+        raise Rejected("the certificate's only name must be a URI", subject="certificate")
     return SubjectId.parse(names[0].value)
 
 
@@ -485,9 +485,9 @@ def _root_subject(root: x509.Certificate) -> tuple[str, int]:
     try:
         limits = root.extensions.get_extension_for_class(x509.BasicConstraints).value
     except (x509.ExtensionNotFound, ValueError) as error:
-        raise Rejected("not a root of a cluster", subject="root certificate") from error
+        raise Rejected("not a cluster's root certificate", subject="root certificate") from error
     if oids != list(_ROOT_NAME) or values[0] != ORGANISATION or not values[2].isdecimal() or not limits.ca:
-        raise Rejected("not a root of a cluster", subject="root certificate")
+        raise Rejected("not a cluster's root certificate", subject="root certificate")
     subject = SubjectId(values[1], int(values[2]), "root")
     return subject.cluster_id, subject.generation
 
@@ -503,8 +503,8 @@ def _check_dates(certificate: x509.Certificate, what: str, at: datetime.datetime
     now = at or datetime.datetime.now(datetime.UTC)
     first = certificate.not_valid_before_utc
     last = certificate.not_valid_after_utc
-    remedy = "check the clock; a running majority renews certificates by itself"
+    remedy = "check the clock; a running majority renews certificates automatically"
     if now < first:
-        raise Rejected(f"{what} is valid from {first:%Y-%m-%d %H:%M} UTC on", subject=what, remedy=remedy)
+        raise Rejected(f"{what} is not valid before {first:%Y-%m-%d %H:%M} UTC", subject=what, remedy=remedy)
     if now > last:
         raise Rejected(f"{what} expired at {last:%Y-%m-%d %H:%M} UTC", subject=what, remedy=remedy)

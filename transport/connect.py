@@ -66,9 +66,9 @@ def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
         raise Refused(
             "cluster",
             f"{sockets.text(address)} answers as cluster {handshake.printable(theirs)}, "
-            f"this node is of {trust.cluster_id}",
+            f"but this node belongs to {trust.cluster_id}",
             subject=sockets.text(address),
-            remedy="give each cluster of a host a port of its own, or tell the members the right address",
+            remedy="give each cluster on a host its own port, or give the members the correct address",
         )
 
 
@@ -83,7 +83,7 @@ def _dial_member(
         stream.handshake(deadline)
         certificate = credentials.verify(stream.channel)
         if certificate is None:
-            raise Refused("certificate-required", f"{peer.label} has sent no certificate", subject=node_id)
+            raise Refused("certificate-required", f"{peer.label} did not send a certificate", subject=node_id)
         if certificate.subject.node_id != node_id:
             raise Refused(
                 "other-node",
@@ -124,7 +124,9 @@ def dial_untrusted(
     stream = _dial(address, origin, tls.unverified(), on_connecting)
     with _closed_on_error(stream):
         if not isinstance(stream.greeting["root"], bytes):
-            raise Refused("hello", f"{sockets.text(address)} has sent no root", subject=sockets.text(address))
+            raise Refused(
+                "hello", f"{sockets.text(address)} did not send a root certificate", subject=sockets.text(address)
+            )
         if hello is not None:
             _exchange_hellos(stream, stream.greeting["cluster"], hello)
     return stream
@@ -178,7 +180,7 @@ def _dial(
     except OSError as error:
         remedy = "is raftcluster running there?"
         if isinstance(error, TimeoutError) and (sources := sockets.sources(origin, address[0])):
-            remedy += f" Its firewall must admit {sources}, from which this host connects: invite NAME --address"
+            remedy += f" Its firewall must allow {sources}, from which this host connects: invite NAME --address"
         raise Unavailable(f"cannot reach {where}: {error}", subject=where, remedy=remedy) from error
     stream = Stream(sock, channel)
     with _closed_on_error(stream):
@@ -191,7 +193,7 @@ def _dial(
         if isinstance(greeting, dict) and "refused" in greeting:
             raise handshake.refusal(greeting)
         if not isinstance(greeting, dict) or not {"root", "cluster"} <= greeting.keys():
-            raise Refused("hello", f"{where} is no raftcluster node", subject=where)
+            raise Refused("hello", f"{where} is not a raftcluster node", subject=where)
         stream.greeting = greeting
         der = channel.peer_certificate()
         stream.peer_certificate = certificates.pem_of(der) if der else None

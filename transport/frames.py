@@ -28,7 +28,7 @@ def encode(value: Value) -> bytes:
     """Return the frame for `value`. Raises `FrameError` if it would be longer than any peer accepts."""
     body = codec.pack(value)
     if len(body) > limits.FRAME_BYTES:
-        raise FrameError(f"{len(body)} bytes where at most {limits.FRAME_BYTES} are allowed", subject="frame")
+        raise FrameError(f"{len(body)} bytes exceed the limit of {limits.FRAME_BYTES}", subject="frame")
     return _LENGTH.pack(len(body)) + body
 
 
@@ -98,7 +98,7 @@ class Decoder:
             return None
         length: int = _LENGTH.unpack_from(self._buffer, self._start)[0]
         if length > self._limit:
-            raise FrameError(f"a frame of {length} bytes where at most {self._limit} are allowed", subject="frame")
+            raise FrameError(f"a frame of {length} bytes exceeds the limit of {self._limit}", subject="frame")
         return length
 
     def _make_room(self) -> None:

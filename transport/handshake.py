@@ -44,7 +44,7 @@ ROSTER: Final = "roster"
 
 _TEXT_CHARACTERS: Final = 500
 """Length to which a string from a peer is truncated before it goes into a log or an error."""
-NAME_THE_APP: Final = "on the command line, name a program's own classes and product with --app MODULE:NAME"
+NAME_THE_APP: Final = "on the command line, specify an application's own classes and product with --app MODULE:NAME"
 """Hint at the end of the remedy for a product or schema mismatch."""
 
 
@@ -84,24 +84,24 @@ def check_hello(ours: Mapping[str, Any], theirs: Value, kinds: Collection[str]) 
             "protocol",
             f"the peer speaks protocols {theirs['oldest']} to {theirs['protocol']}, "
             f"this node {ours['oldest']} to {ours['protocol']}",
-            remedy="upgrade the older one; neighbouring versions understand each other",
+            remedy="upgrade the older one; consecutive versions are compatible",
         )
     if theirs["cluster"] != ours["cluster"]:
         raise Refused(
-            "cluster", f"the peer is of cluster {printable(theirs['cluster'])}, this node of {ours['cluster']}"
+            "cluster", f"the peer belongs to cluster {printable(theirs['cluster'])}, this node to {ours['cluster']}"
         )
     names = {_product_name(theirs["product"]), _product_name(ours["product"])}
     if len(names) > 1 and not names <= _valid_products(ours) | _valid_products(theirs):
         raise Refused(
             "product",
             f"the peer runs {printable(theirs['product'])}, this node {ours['product']}",
-            remedy="only the same product forms a cluster; its version (after the slash) may differ. "
+            remedy="all members must run the same product; its version (after the slash) may differ. "
             f"A cluster's product is renamed with raftcluster members rename-product; {NAME_THE_APP}",
         )
     if differing := differing_machines(ours, theirs):
         raise Refused(
             "schema",
-            f"other tables: {_describe_schemas(differing, theirs['schema'], ours['schema'])}",
+            f"schemas differ: {_describe_schemas(differing, theirs['schema'], ours['schema'])}",
             remedy="run the same state machines in the same schema versions on all nodes; "
             f"a Migration changes them node by node; {NAME_THE_APP}",
         )
@@ -155,7 +155,7 @@ def admit(
     """Return the member that a verified certificate with this subject and key belongs to. Raises `Refused`."""
     if subject.cluster_id != cluster_id:
         raise Refused(
-            "cluster", f"certificate of cluster {subject.cluster_id}, this is {cluster_id}", subject=subject.node_id
+            "cluster", f"the certificate is for cluster {subject.cluster_id}, not {cluster_id}", subject=subject.node_id
         )
     peer = peers.get(subject.node_id)
     if peer is None:
@@ -169,7 +169,7 @@ def admit(
         pinned = ", ".join(sorted(each.hex()[:16] for each in peer.pins))
         raise Refused(
             "pin",
-            f"{peer.label} uses key {pin.hex()[:16]}, pinned are {pinned}",
+            f"{peer.label} uses key {pin.hex()[:16]}, but the pinned keys are {pinned}",
             subject=subject.node_id,
             remedy="a key is replaced by a new generation, or by joining again",
         )
@@ -179,7 +179,7 @@ def admit(
 def check_direction(dialler: str, acceptor: str, label: Callable[[str], str] = str) -> None:
     """Raise `Refused` unless the dialer has the greater id. A member with the smaller id must use `REVERSE`."""
     if dialler <= acceptor:
-        raise Refused("direction", f"{label(dialler)} is dialled by its peer, not the other way round", subject=dialler)
+        raise Refused("direction", f"{label(dialler)} must be dialed by its peer, not vice versa", subject=dialler)
 
 
 def is_reverse(theirs: Value) -> bool:

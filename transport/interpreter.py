@@ -12,7 +12,7 @@ from typing import Final
 
 from raftcluster.errors import Refusal
 
-REMEDY: Final = "name a Python that can import raftcluster: raftcluster.set_interpreter(PATH)"
+REMEDY: Final = "specify a Python interpreter that can import raftcluster: raftcluster.set_interpreter(PATH)"
 _PACKAGES: Final = ("raftcluster", "cryptography", "_cffi_backend", "msgpack")
 
 _chosen: str | None = None
@@ -44,7 +44,7 @@ def executable() -> str:
         path = f"{prefix}/bin/python{sys.version_info.major}.{sys.version_info.minor}"
         if os.access(path, os.X_OK):
             return path
-    problem = "a node signs certificates in a separate Python process, and this program has no Python to start"
+    problem = "a node signs certificates in a separate Python process, but no Python interpreter was found"
     raise Refusal(problem, subject="interpreter", remedy=REMEDY)
 
 

@@ -97,7 +97,7 @@ class Listener:
                 if left > 0:
                     self._condition.wait(left)
                 else:
-                    LOGGER.info("all %d handshakes are taken: the oldest is aborted", limits.HANDSHAKES)
+                    LOGGER.info("all %d handshake slots are in use; aborting the oldest handshake", limits.HANDSHAKES)
                     self._abort(oldest)
             return not self._stopping
 
@@ -118,7 +118,7 @@ class Listener:
         try:
             thread.start()
         except RuntimeError:
-            LOGGER.exception("no thread for a connection")
+            LOGGER.exception("cannot start a thread for a connection")
             self._release_slot(sock)
             self._threads.discard(thread)
             sock.close()

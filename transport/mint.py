@@ -112,7 +112,7 @@ def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
         raise _refusal(f"did not run: {error.strerror}") from error
     if child.returncode != 0 or not child.stdout:
         lines = child.stderr.decode(errors="replace").strip().splitlines() or ["no message"]
-        raise _refusal(f"ended with status {child.returncode}: {lines[-1]}")
+        raise _refusal(f"exited with status {child.returncode}: {lines[-1]}")
     return child.stdout
 
 

@@ -62,7 +62,7 @@ class Outbound:
                     return self._socket.send(data)
                 except TimeoutError:
                     if not waits():
-                        raise ConnectionAbortedError("given up: the receiver reads nothing") from None
+                        raise ConnectionAbortedError("giving up: the receiver is not reading") from None
         finally:
             self._socket.settimeout(0.0)
 

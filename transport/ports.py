@@ -34,7 +34,11 @@ class SubjectId:
             if not _NAME.match(text):
                 raise Rejected(f"{text!r} cannot be a {what}", subject=text, remedy="use letters, digits, . _ and -")
         if not 1 <= self.generation < 10**18:
-            raise Rejected(f"{self.generation} is no generation", subject=str(self.generation), remedy="count from 1")
+            raise Rejected(
+                f"{self.generation} is not a valid generation",
+                subject=str(self.generation),
+                remedy="generations start at 1",
+            )
 
     def __str__(self) -> str:
         return f"raftcluster://{self.cluster_id}/{self.generation}/{self.node_id}"
@@ -44,7 +48,7 @@ class SubjectId:
         """Parse the URI. Raises `Rejected`."""
         found = _URI.match(uri)
         if not found:
-            raise Rejected(f"{uri[:200]!r} names no node of a cluster", subject="certificate")
+            raise Rejected(f"{uri[:200]!r} does not identify a cluster node", subject="certificate")
         return cls(found[1], int(found[2]), found[3])
 
 

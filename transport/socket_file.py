@@ -55,7 +55,7 @@ class SocketFile:
         """Return the first listener, which is non-blocking. Raises `OSError`, or whatever `set_rights` raises."""
         self._folder = _file_id(os.path.dirname(self._absolute))
         listener = self._new_listener()
-        self._job = Job(self._jobs, f"the socket {self._path} is gone, and cannot be made again")
+        self._job = Job(self._jobs, f"the socket {self._path} is gone and cannot be recreated")
         return listener
 
     def renew(self) -> sockets.Socket | None:
@@ -81,7 +81,7 @@ class SocketFile:
                 log.error("%s: %s", self._job.effect, cause)
             self._job.note_failure(cause)
             return None
-        log.warning("the socket %s was gone, and has been made again", self._path)
+        log.warning("the socket %s was gone and has been recreated", self._path)
         self._job.note_success()
         return listener
 

@@ -76,7 +76,7 @@ def listen(address: Address, option: str = "--listen") -> Socket:
         raise AddressInUse(
             f"cannot listen at {where}: {error}",
             subject=where,
-            remedy=f"give an address of this host, or 0.0.0.0, with {option}",
+            remedy=f"specify an address of this host, or 0.0.0.0, with {option}",
         ) from error
     listener = socket.socket(family, kind, protocol)
     forks.release(listener.fileno())
@@ -336,11 +336,11 @@ def source(address: str) -> str:
 
 def _resolve(address: Address, flags: int = 0, type: int = socket.SOCK_STREAM) -> list[tuple[int, int, int, Any]]:
     if not 0 <= address[1] <= 0xFFFF:  # `getaddrinfo` would take it modulo 65536.
-        raise OSError(errno.EINVAL, f"{text(address)} is no address")
+        raise OSError(errno.EINVAL, f"{text(address)} is not a valid address")
     try:
         found = socket.getaddrinfo(address[0] or None, address[1], type=type, flags=flags)
     except ValueError as error:  # The name cannot be encoded.
-        raise OSError(errno.EINVAL, f"{text(address)} is no address") from error
+        raise OSError(errno.EINVAL, f"{text(address)} is not a valid address") from error
     return [(family, kind, protocol, resolved) for family, kind, protocol, _, resolved in found]
 
 
@@ -365,7 +365,7 @@ def _cannot_listen(error: OSError, where: str, option: str) -> AddressInUse | Mi
     return AddressInUse(
         f"cannot listen at {where}: {error.strerror}",
         subject=where,
-        remedy=f"give an address of this host, or 0.0.0.0, with {option}",
+        remedy=f"specify an address of this host, or 0.0.0.0, with {option}",
     )
 
 

@@ -92,15 +92,15 @@ class Credentials:
         """
         subject = certificates.subject_of(identity.certificate)
         if subject != SubjectId(identity.cluster_id, identity.generation, identity.node_id):
-            raise Rejected(f"the certificate is of {subject}, not of {identity}", subject=str(subject))
+            raise Rejected(f"the certificate is for {subject}, not for {identity}", subject=str(subject))
         if not certificates.key_matches(identity.key, identity.certificate):
-            raise Rejected("the private key is not the certificate's", subject=str(subject))
+            raise Rejected("the private key does not match the certificate", subject=str(subject))
         self.identity = identity
         self.roots: dict[int, bytes] = {}
         for root in roots:
             cluster_id, generation = certificates.root_subject(root)
             if cluster_id != identity.cluster_id:
-                raise Rejected(f"a root of cluster {cluster_id} for {identity.cluster_id}", subject=cluster_id)
+                raise Rejected(f"a root belongs to cluster {cluster_id}, not {identity.cluster_id}", subject=cluster_id)
             self.roots[generation] = root
         if identity.generation not in self.roots:
             raise Rejected(f"no root of generation {identity.generation}", subject=str(subject))
@@ -148,7 +148,9 @@ class Credentials:
             subject = certificates.subject_of(pem)
             root = self.roots.get(subject.generation)
             if subject.cluster_id != self.identity.cluster_id:
-                raise Refused("cluster", f"certificate of cluster {subject.cluster_id}", subject=subject.node_id)
+                raise Refused(
+                    "cluster", f"the certificate is for cluster {subject.cluster_id}", subject=subject.node_id
+                )
             if root is None:
                 raise Refused("untrusted", f"generation {subject.generation} is not trusted", subject=subject.node_id)
             certificates.verify_leaf(pem, root, check_dates=False)
@@ -359,7 +361,7 @@ def _translate_error(error: ssl.SSLError) -> Refused:
         return Refused(
             _VERIFY_REASONS.get(error.verify_code, "certificate"),
             f"the peer's certificate: {error.verify_message}",
-            remedy="is it of this cluster and of an active generation, and are both clocks right?",
+            remedy="check that it belongs to this cluster and an active generation, and that both clocks are correct",
         )
     if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
         return HungUp()

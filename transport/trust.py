@@ -64,7 +64,9 @@ class Trust:
     def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
         """Replace the credentials. Raises `Rejected`, in which case nothing has changed."""
         if (identity.cluster_id, identity.node_id) != (self.cluster_id, self.node_id):
-            raise Rejected(f"{identity} is not of {self.node_id} in {self.cluster_id}", subject=identity.node_id)
+            raise Rejected(
+                f"{identity} does not belong to {self.node_id} in {self.cluster_id}", subject=identity.node_id
+            )
         self.credentials = Credentials(identity, roots, self.credentials)
         self.changed = True
 
@@ -83,7 +85,7 @@ class Trust:
             trusted = ", ".join(map(str, sorted(self.credentials.roots)))
             raise Refused(
                 "untrusted",
-                f"{self.label(subject.node_id)} uses generation {subject.generation}, trusted are {trusted}",
+                f"{self.label(subject.node_id)} uses generation {subject.generation}, but this node trusts {trusted}",
                 subject=subject.node_id,
             )
         return handshake.admit(subject, certificate.pin, self.cluster_id, self.peers, self.label)

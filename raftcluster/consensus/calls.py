@@ -179,8 +179,8 @@ class Calls:
                 error = OutcomeUnknown(error.message, subject=error.subject, remedy=SAME_ID)
             submission.fail(error)
         elif len(results) != len(submission.commands):
-            text = f"the id stands for {len(results)} commands"
-            submission.fail(OutcomeUnknown(text, subject="request id", remedy="use an id for one command only"))
+            text = f"the id was used for {len(results)} commands"
+            submission.fail(OutcomeUnknown(text, subject="request id", remedy="use each id for only one command"))
         else:
             self._complete(submission, self._own_results(submission, results))
 

@@ -103,9 +103,9 @@ class FirstUses:
         if present.machine == first.machine and not is_other_method:
             return None
         error = Rejected(
-            f"the request id of {present} was used for {first} before",
+            f"the request id of {present} was already used for {first}",
             subject="request id",
-            remedy="make the same calls in the same order in each attempt, and give other work another id",
+            remedy="make the same calls in the same order in each attempt, and use a different id for other work",
         )
         error.code = ID_REUSED
         return error

@@ -32,60 +32,63 @@ from raftcluster.storage.ports import Entry
 GUARDS = {
     # Guards that fix bugs in the engine.
     "ack_term": (
-        "The engine's acknowledgements carry no term (1071-1083). "
-        "The guard adds it, and an acknowledgement of another term does not count."
+        "The engine's acknowledgments carry no term (1071-1083). The guard adds the term, and ignores acknowledgments "
+        "from other terms."
     ),
     "trim": (
-        "A late acknowledgement moves nextIndex back, and the entries that are then sent again truncate entries that "
-        "were counted (991-1004, 1079-1082). So entries that the log holds are not written again."
+        "A late acknowledgment moves nextIndex back, and the resent entries then truncate entries that were already "
+        "counted (991-1004, 1079-1082). The guard skips entries that the log already holds."
     ),
     "barrier": (
-        "Resets of nextIndex overwrite each other, so that a long divergent tail never catches up (986-990, 1077). "
-        "So only one reset counts per round trip."
+        "Resets of nextIndex overwrite each other, so a follower with a long divergent tail never catches up "
+        "(986-990, 1077). The guard counts only one reset per round trip."
     ),
     "reset_hint": (
-        "Against the same fault as `barrier`, a reset asks at the latest for the entry after the commit index, "
-        "so that a divergent tail is not searched entry by entry."
+        "Addresses the same bug as `barrier`. A reset asks for no later entry than the one after the commit index, so "
+        "that a divergent tail is not searched entry by entry."
     ),
     "snapshot_clamp": (
-        "The engine's snapshot message commits a divergent tail, is acknowledged when it failed to load, and discards "
-        "acknowledged entries (1023-1032, 1489-1510). The offer of a snapshot that replaces it does none of this."
+        "The engine's snapshot message commits a divergent tail, is acknowledged even if it failed to load, and "
+        "discards acknowledged entries (1023-1032, 1489-1510). The snapshot offer that replaces it does none of this."
     ),
-    "vote_check": "The engine counts the votes of any sender (1063). Only voters' votes count here, once each.",
-    "tell_term": "The engine does not answer messages of old terms (945). Their sender is told the current term.",
-    "sticky": "Any candidate could depose a healthy leader. So no vote is given while a leader is heard.",
-    "pre_vote": "Against the same fault as `sticky`, only a node that would win an election raises the term.",
+    "vote_check": "The engine counts votes from any sender (1063). The guard counts only voters, once each.",
+    "tell_term": "The engine ignores messages from old terms (945). The guard replies with the current term.",
+    "sticky": "Any candidate could depose a healthy leader. A node therefore grants no vote while it hears a leader.",
+    "pre_vote": "Addresses the same bug as `sticky`. Only a node that would win an election increments the term.",
     "only_voters": "Only a voter campaigns.",
     "one_change": (
-        "The engine's check for concurrent membership changes is dead code (1361-1367). "
-        "Only one change is under way at a time here."
+        "The engine's check for concurrent membership changes is dead code (1361-1367). The guard allows only one "
+        "change at a time."
     ),
     "no_op_first": "A leader makes no membership change before an entry of its own term is committed.",
     "caught_up": "A voter is added only once its log has caught up.",
-    "applied": "The engine's applied index restarts at 1 (177). Here it starts at the checkpoint's index.",
+    "applied": "The engine's applied index restarts at 1 (177). The guard starts it at the checkpoint's index.",
     # Guards that uphold the durability guarantees.
-    "withhold": "A node gets the entry that removes it only after the commit: until then the others may need its vote.",
-    "self_clamp": "Acknowledgements count only up to the leader's own durable index.",
-    "late_ack": "Acknowledgements beyond the leader's durable index count as soon as that index has advanced.",
-    "ack_gate": "A follower's acknowledgement beyond its durable index waits for the disk.",
-    "ack_copy": (
-        "While an acknowledgement waits for the disk, a copy that is clamped to the durable index is sent at once, "
-        "if none was sent for a heartbeat."
+    "withhold": (
+        "A node receives the entry that removes it only once that entry is committed, because until then the other "
+        "voters may need its vote."
     ),
-    "vote_request_gate": "A request for votes waits until the term is durable.",
-    "vote_grant_gate": "A vote waits until it is durable.",
-    "disk_latency": "Election time-outs grow with the latency of the disk.",
-    "single": "A cluster of one waits for its own disk.",
-    "recover": "After a restart the tables win over the log.",
+    "self_clamp": "Acknowledgments count only up to the leader's own durable index.",
+    "late_ack": "Acknowledgments beyond the leader's durable index count as soon as that index has advanced.",
+    "ack_gate": "A follower holds back an acknowledgment until the acknowledged entries are durable.",
+    "ack_copy": (
+        "While an acknowledgment waits for the disk, a copy clamped to the durable index is sent immediately, unless "
+        "one was sent within the last heartbeat interval."
+    ),
+    "vote_request_gate": "A vote request is sent only once the term is durable.",
+    "vote_grant_gate": "A vote is sent only once it is durable.",
+    "disk_latency": "Election timeouts grow with disk latency.",
+    "single": "A single-node cluster waits for its own disk.",
+    "recover": "After a restart, the tables take precedence over the log.",
     # Guards for liveness.
-    "stalled_write": "A leader resigns when a majority has long had an entry that its own disk lacks.",
-    "stalled_apply": "A leader resigns when it has long applied nothing of what is committed.",
+    "stalled_write": "A leader resigns if it takes too long to write an entry that a majority already has.",
+    "stalled_apply": "A leader resigns if it makes no progress in applying committed entries for too long.",
     "slow_leader": "A leader whose majority keeps answering late is replaced, if a faster majority exists.",
-    "tie_break": "When several voters ask for pre-votes at the same moment, only one of them campaigns.",
-    "bridge": "A voter that reaches all others replaces a leader that does not.",
+    "tie_break": "When several voters request pre-votes simultaneously, only one of them campaigns.",
+    "bridge": "A voter that can reach all other voters replaces a leader that cannot.",
     # Guards that keep cluster time monotonic.
-    "late_time": "Within a term, the time that a follower notes never falls behind its slowest possible course.",
-    "time_floor": "A stamp is never below the last one in the log.",
+    "late_time": "Within a term, a follower's cluster time advances at least at the slowest possible rate.",
+    "time_floor": "A stamp is never lower than the last one in the log.",
 }
 """A description of every guard, by name."""
 
@@ -431,7 +434,7 @@ class Guard:
             self._send_term(peer)
             return None
         if message["term"] == engine.term and engine.leader not in (None, peer):
-            raise FrameError(f"term {engine.term} has another leader", subject=peer)
+            raise FrameError(f"term {engine.term} already has a different leader", subject=peer)
         self.leader_commit_index = message["commit_index"]
         time = message.get("time")
         fresh = message.get("fresh")
@@ -506,7 +509,7 @@ class Guard:
         first_new = entries[0][INDEX]
         if first_new <= engine.commit_index:
             # No legitimate leader overwrites a committed entry. Nothing changes, and the error closes the link.
-            raise FrameError(f"entry {first_new} is another one than the committed", subject=peer)
+            raise FrameError(f"entry {first_new} conflicts with a committed entry", subject=peer)
         reply.verified = entries[-1][INDEX]
         self._pass_append(peer, message, previous, entries, min(commit, reply.verified), reply)
 

@@ -166,9 +166,7 @@ class Leadership:
         if not blocked_action or engine.applied != self._progress_index:
             self._record_progress(now)
         elif stalled >= limits.STALL_SECONDS and engine.others:
-            log.warning(
-                "this node gives up the leadership: for %.0f s it could not %s an entry", stalled, blocked_action
-            )
+            log.warning("stepping down as leader: for %.0f s this node could not %s an entry", stalled, blocked_action)
             self._record_progress(now)
             guard.resign()
 
@@ -184,7 +182,7 @@ class Leadership:
         elif election.is_leader_missed(now) and now - self._bridged_at >= RETRY_SECONDS and guard.is_on("bridge"):
             is_linked_to_all = engine.others <= guard.linked
             if is_linked_to_all and self.transfer(engine.me):
-                log.warning("this node asks for the leadership: it reaches a voter that does not hear the leader")
+                log.warning("requesting the leadership: this node can reach a voter that does not hear the leader")
                 self._bridged_at = now
 
     def _check_clocks(self, now: float) -> None:

@@ -235,7 +235,7 @@ def check(message: Any, term: int) -> str:
         if is_valid is None or not is_valid(value):
             raise FrameError(f"{kind}: field {field!r} is {value!r:.60}", subject="message")
     if message.get("term", 0) > term + TERM_LEAP:
-        raise FrameError(f"{kind}: term {message['term']} is beyond reach of {term}", subject="message")
+        raise FrameError(f"{kind}: term {message['term']} is too far ahead of {term}", subject="message")
     if kind == "append_entries" and "offer" not in message:
         previous: Any = message.get("prevLogIdx")
         previous_term: Any = message.get("prevLogTerm")

@@ -225,7 +225,7 @@ class Placement:
         successor = min(steady, key=self._majority_distance)
         if replica.leadership.transfer(successor):
             log.info(
-                "this node hands the leadership to %s%s: a majority is %.1f ms from there, and %.1f ms from here",
+                "transferring the leadership to %s%s: a majority is %.1f ms from there, and %.1f ms from here",
                 self._ports.label(successor),
                 ", which is preferred" if successor in preferred else "",
                 1000 * self._majority_distance(successor),

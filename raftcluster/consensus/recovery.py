@@ -63,7 +63,7 @@ class Anchor:
                 and all(isinstance(voter, str) for voter in voters)
             ):
                 return cls(index, term, command, previous_term, tuple(voters), stamp)
-        raise FrameError("this is no anchor of a checkpoint", subject="snapshot")
+        raise FrameError("not a valid checkpoint anchor", subject="snapshot")
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ def check_stores(image: LogImage, anchor: Anchor | None) -> None:
       never participate under its old id again.
     * The tables are gone or too old, and the log, which is compacted behind checkpoints, does not reach back to them.
     """
-    remedy = "let this node join again: raftcluster rejoin"
+    remedy = "rejoin this node to the cluster: raftcluster rejoin"
     if not image.entries and image.term == 0:
         text = "the log is gone, and with it this node's votes and the entries that it has acknowledged"
         raise StorageFailed(text, subject="log", remedy=remedy)

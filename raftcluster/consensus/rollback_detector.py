@@ -35,12 +35,12 @@ from raftcluster.internal import limits
 from raftcluster.storage.ports import Entry
 
 CHECKS: Final = {
-    "own_receipt": "A node that is shown a later receipt of its own than it has on its disk was rolled back.",
-    "own_log": "A node whose log ends before its own receipt was rolled back.",
-    "two_lives": "Nodes that know irreconcilable receipts of a member stay apart.",
-    "digests": "Nodes that have committed different entries stay apart.",
+    "own_receipt": "A node was rolled back if a peer has a later receipt from it than the one on its own disk.",
+    "own_log": "A node was rolled back if its log ends before the index in its own receipt.",
+    "two_lives": "Nodes that hold conflicting receipts from the same member are kept apart.",
+    "digests": "Nodes that have committed different entries are kept apart.",
     "saved_first": "A receipt is durable before it is sent.",
-    "roll_call": "After a start, elections wait a moment for all voters to link.",
+    "roll_call": "After startup, elections wait briefly for all voters to connect.",
 }
 """A description of every check, by name. The simulation disables each in turn to confirm that a run then fails."""
 

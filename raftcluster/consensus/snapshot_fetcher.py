@@ -126,8 +126,8 @@ class SnapshotFetcher:
         if free_bytes < needed:
             self.no_room_until = self._clock() + ASK_AGAIN_SECONDS
             folder = str(self._spool.parent)
-            text = f"{folder} has {free_bytes // limits.MIB} MiB left, and it takes {needed // limits.MIB} MiB or more"
-            raise StorageFull(text, subject=folder, remedy="free disk space; the node then catches up by itself")
+            text = f"{folder} has {free_bytes // limits.MIB} MiB free, but needs at least {needed // limits.MIB} MiB"
+            raise StorageFull(text, subject=folder, remedy="free disk space; the node then catches up automatically")
 
     def _record_shortage(self, free_bytes: int) -> None:
         self._shortage_free_bytes = free_bytes
@@ -140,4 +140,4 @@ class SnapshotFetcher:
         self._post(partial(on_done, False))
 
     def _log_failure(self, name: str, error: Exception) -> None:
-        self._failures.warning(f"no snapshot from {name}: {error}", kind=type(error).__name__)
+        self._failures.warning(f"cannot fetch a snapshot from {name}: {error}", kind=type(error).__name__)

@@ -60,7 +60,7 @@ def serve(
     estimate = store.estimate_snapshot_bytes()
     snapshot = store.snapshot()
     if snapshot is None:
-        raise Unavailable("there is no checkpoint yet", subject=peer, remedy="ask again in a second")
+        raise Unavailable("there is no checkpoint yet", subject=peer, remedy="try again in a second")
     on_begin(snapshot.index)
     progress.begin("sending", estimate)
     stream.send({"index": snapshot.index, "anchor": snapshot.anchor, "size": estimate})
@@ -75,7 +75,9 @@ def serve(
             rows += len(chunk)
             for start in range(0, len(block), limits.SNAPSHOT_PIECE_BYTES):
                 if first_index() > snapshot.index:
-                    raise Unavailable(f"the log has outrun the copy of the tables after {size} bytes", subject=peer)
+                    raise Unavailable(
+                        f"the log was compacted past the snapshot after {size} bytes were sent", subject=peer
+                    )
                 piece = block[start : start + limits.SNAPSHOT_PIECE_BYTES]
                 stream.send(piece)
                 size += len(piece)
@@ -104,7 +106,7 @@ def reserved_bytes() -> int:
 
 
 def _log_error(error: Exception) -> None:
-    log.warning("no snapshot was received: %r", error)
+    log.warning("cannot receive a snapshot: %r", error)
 
 
 def fetch(
@@ -155,18 +157,18 @@ def _receive(stream: MessageStream, file: BinaryIO, progress: CopyProgress) -> t
     size = 0
     head = stream.receive(limits.FRAME_SECONDS)
     if not isinstance(head, dict) or not isinstance(head.get("anchor"), bytes):
-        raise FrameError("this does not begin a snapshot", subject="snapshot")
+        raise FrameError("invalid snapshot header", subject="snapshot")
     index = head.get("index")
     anchor = head["anchor"]
     if type(index) is not int or Anchor.decode(anchor).index != index:
-        raise FrameError(f"the anchor is not that of entry {index!r:.40}", subject="snapshot")
+        raise FrameError(f"the anchor does not match entry {index!r:.40}", subject="snapshot")
     checksum = hashlib.sha256(anchor)
     estimate = head.get("size")
     progress.begin("receiving", estimate if type(estimate) is int else None)
     while isinstance(value := stream.receive(limits.FRAME_SECONDS), bytes):
         size += len(value)
         if not value or size > limits.SNAPSHOT_BYTES:
-            raise FrameError(f"after {size} bytes the snapshot does not end", subject="snapshot")
+            raise FrameError(f"the snapshot has not ended after {size} bytes", subject="snapshot")
         space = os.fstatvfs(file.fileno())
         free_bytes = space.f_bavail * space.f_frsize
         if free_bytes < reserved_bytes() + len(value):
@@ -188,7 +190,7 @@ def _read(file: BinaryIO, progress: CopyProgress) -> Iterator[Chunk]:
     while length := file.read(LENGTH_BYTES):
         size = int.from_bytes(length, "big")
         if size > limits.SNAPSHOT_BLOCK_BYTES:
-            raise FrameError(f"a block of {size} bytes", subject="snapshot")
+            raise FrameError(f"a block of {size} bytes is too large", subject="snapshot")
         table, rows = unpack_chunk(file.read(size))
         if table == Ring.FULL_NAME:
             for key, row in rows:
@@ -215,4 +217,4 @@ def unpack_chunk(data: bytes) -> Chunk:
     match unpack_tuples(data):
         case [str(table), [*rows]] if {*map(type, rows)} <= {tuple} and {*map(len, rows)} <= {2}:
             return table, rows
-    raise FrameError("a block that holds no rows", subject="snapshot")
+    raise FrameError("a block does not contain valid rows", subject="snapshot")

@@ -41,10 +41,10 @@ DIVERGED: Final = "diverged"
 
 CHECKS: Final = {
     "slices": "A pass through all tables finds differences in old rows.",
-    "samples": "Rows that were written lately are compared without waiting for the pass.",
-    "same_index": "Digests are taken at the leader's index.",
-    "majority": "Only a majority of all voters excludes a member.",
-    "copies": "A table that was copied from a snapshot does not count for that majority.",
+    "samples": "Recently written rows are compared without waiting for the pass.",
+    "same_index": "Digests are computed at the leader's applied index.",
+    "majority": "Only a majority of all voters can exclude a member.",
+    "copies": "A table that was copied from a snapshot does not count toward that majority.",
 }
 """A description of every check, by name. The simulation disables each in turn to confirm that a run then fails."""
 

@@ -129,7 +129,7 @@ class Answer:
             case [str(where), bytes() | None as key, str(text)]:
                 self._count_bytes(len(where) + len(key or b"") + len(text))
                 return Trouble(where, key, text)
-        raise _malformed("trouble")
+        raise _malformed("problem report")
 
     def _count_bytes(self, size: int) -> None:
         self._bytes += size + _ITEM_BYTES

@@ -115,7 +115,7 @@ class VerificationReport:
             return Unavailable(
                 f"no answer from {', '.join(silent)}",
                 subject=", ".join(each.name for each in self.nodes if each.reason),
-                remedy="what was compared is equal; ask again when all are up",
+                remedy="the data that was compared matches; try again when all members are up",
             )
         return None
 

@@ -125,7 +125,8 @@ class TableChecker:
                 raise found
             return found
         raise Unavailable(
-            "it did not apply the entry to compare at", remedy="see how far it trails: raftcluster status"
+            "it did not apply the log entry at which the tables are compared",
+            remedy="check how far behind it is: raftcluster status",
         )
 
 
@@ -165,11 +166,11 @@ def check_image(
                 raise
             yield {"table": table, "ranges": [*found, list(ranges.end())]}
     except StorageFailed as error:
-        damage.add(TABLES, last or None, f"unreadable behind this row of {table or 'none'}: {error.message}")
+        damage.add(TABLES, last or None, f"unreadable after this row of {table or 'none'}: {error.message}")
     else:
         for table, count in image.counts.items():
             if image.read[table] != count:
-                damage.add(table, None, f"{image.read[table]} rows can be read of {count} that are counted")
+                damage.add(table, None, f"{image.read[table]} rows can be read, but the row count is {count}")
     entries = 0
     try:
         entries = scrub_log()
@@ -225,7 +226,7 @@ def _inspect(table: str, rows: Sequence[Row], inspectors: Mapping[str, Inspect],
         try:
             inspect(name, key, value)
         except Exception as error:  # noqa: BLE001 - a machine may raise anything for an invalid row
-            damage.add(table, key, f"no sound row: {error}")
+            damage.add(table, key, f"invalid row: {error}")
 
 
 class _Damage:

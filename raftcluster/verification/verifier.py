@@ -78,7 +78,7 @@ class Verifier:
         yield from first.run()
         index, answers = common_index(first.answers)
         silent = first.silent | dict.fromkeys(
-            first.answers.keys() - answers.keys(), f"it got the tables beyond entry {index} from a snapshot"
+            first.answers.keys() - answers.keys(), f"it skipped entry {index} by installing a snapshot"
         )
         ranges = differing(list(answers.values()))
         wanted = ranges[:VERIFY_RANGES]
@@ -136,9 +136,9 @@ class Verifier:
             pass  # The cluster is being destroyed and rejects all commands, but the entry is in every log.
         except OutcomeUnknown as error:
             raise Unavailable(
-                "no quorum agreed on an entry to compare at",
+                "no quorum committed the log entry at which the tables are compared",
                 subject="cluster",
-                remedy="start a majority of the members; `--offline` examines one node by itself",
+                remedy="start a majority of the members; `--offline` checks a single node",
             ) from error
 
 
@@ -179,7 +179,7 @@ class _Round:
                 if time.monotonic() >= min(self._end, self._advanced_at + limits.VERIFY_SECONDS):
                     self._give_up(self._members, "its answer was not complete in time")
         finally:
-            self._give_up(self._members, "the verification was ended")
+            self._give_up(self._members, "the verification was stopped")
             self._is_over = True
             for stream in list(self._streams):
                 stream.abort()
@@ -202,7 +202,7 @@ class _Round:
                     with self._changed:
                         self._armed.add(name)
                         self._changed.notify_all()
-            self._finish(name, "" if answer.is_complete else "its answer broke off")
+            self._finish(name, "" if answer.is_complete else "its answer was cut off")
         except RaftclusterError as error:
             self._finish(name, str(error))
         except Exception as error:  # noqa: BLE001 - a member's malformed answer ends only that answer

@@ -247,7 +247,7 @@ CASES = (
     Case("observers-down", observer_killed),
     Case("background", quarantine_folder_unwritable, "the quarantine takes no mail"),
     Case("background", quarantine_clients_stall, "the quarantine takes no mail"),
-    Case("background", socket_folder_gone, "cannot be made again"),
+    Case("background", socket_folder_gone, "cannot be recreated"),
     Case("degraded", policy_connections_used_up),
     Case("degraded", disk_slower_than_the_deadline),
     Case("storage", disk_full),

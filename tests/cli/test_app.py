@@ -173,7 +173,7 @@ def test_the_option_is_named_where_only_the_state_machines_differ(folder: Path) 
         ]
     assert [each.returncode for each in refusals] == [11, 12]
     for each in refusals:
-        assert "other tables: visits" in each.stderr
+        assert "schemas differ: visits" in each.stderr
         assert "--app MODULE:NAME" in each.stderr
 
 

@@ -72,7 +72,7 @@ def test_a_new_cluster_from_a_backup(served: Path, tmp_path: Path) -> None:
     )
     assert done["cluster"] == "phoenix" and done["backup"]["cluster"] == "mail"
     twice = run(tmp_path / "new", "restore", str(file), "--node", "mx7", "--listen", listen)
-    assert twice.exit_code == 8 and "is a data directory already" in twice.stderr
+    assert twice.exit_code == 8 and "is already a data directory" in twice.stderr
     with Service(tmp_path / "new", policy=None) as service:
         service.node.wait_ready(30)
         assert run(tmp_path / "new", "config", "get", "antispam/threshold").stdout == "5\n"

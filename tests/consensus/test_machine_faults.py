@@ -81,7 +81,7 @@ def founded(path: Path) -> Path:
 
 
 def assert_unreadable(caller: Node | Worker, command: str) -> None:
-    with pytest.raises(OutcomeUnknown, match="was applied, but its result is no plain value") as raised:
+    with pytest.raises(OutcomeUnknown, match="was applied, but its result is not a plain value") as raised:
         caller.propose("faulty", command, id=command.encode().ljust(16), deadline=SECONDS)
     assert raised.value.code == "unreadable-result"
 

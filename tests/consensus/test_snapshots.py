@@ -165,7 +165,7 @@ def test_a_member_that_feeds_bytes_for_ever_meets_a_bound(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_BYTES", 3 * limits.MIB)
-    assert "does not end" in refused(bytes(limits.SNAPSHOT_CHUNK_BYTES), tmp_path, stores[1], caplog)
+    assert "has not ended" in refused(bytes(limits.SNAPSHOT_CHUNK_BYTES), tmp_path, stores[1], caplog)
 
 
 class SlowPipe(Pipe):
@@ -215,7 +215,7 @@ def test_a_copy_ends_when_the_log_has_lost_what_follows_it(stores: list[LmdbTabl
     """LMDB cannot reuse the pages that an open transaction reads, so the tables grow while a copy lasts."""
     fill(stores[0], 7, {bytes([n]): bytes(config_limits.CONFIG_INLINE_BYTES) for n in range(200)})
     pipe = Pipe()
-    with pytest.raises(Unavailable, match="outrun"):
+    with pytest.raises(Unavailable, match="compacted past the snapshot"):
         snapshots.serve(stores[0], pipe, CopyProgress("n2"), first_index=pipe.queue.qsize)
     assert pipe.queue.qsize() == 8
 
@@ -363,7 +363,7 @@ def test_a_full_node_asks_for_no_snapshot_and_says_so_once_a_minute(
     assert not receiver.offer_for(90)
     assert receiver.streams == 0
     first, second = caplog.messages
-    assert first.startswith(f"no snapshot from mx1: {tmp_path} has 0 MiB left")
+    assert first.startswith(f"cannot fetch a snapshot from mx1: {tmp_path} has 0 MiB free")
     assert second == f"{first} (119 more like this)"
 
     receiver.free_mib = 100

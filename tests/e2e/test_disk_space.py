@@ -77,7 +77,7 @@ def test_a_stalled_backup_fails_and_the_node_goes_on(volume: Path, tmp_path: Pat
         words = [*program(), "-C", str(node.directory), "backup", "-"]
         with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0) as backup:
             beginning = backup.stdout.read(1)
-            eventually(lambda: rewrite(node) or "was ended unfinished" in node.log())
+            eventually(lambda: rewrite(node) or "was aborted" in node.log())
             said(node, "config", "set", "a", "1")
             rest, error = backup.communicate(timeout=PATIENCE_SECONDS)
         assert backup.returncode == StorageFull.exit_code

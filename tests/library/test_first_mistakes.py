@@ -49,7 +49,7 @@ def test_a_forgotten_migration_is_named_and_the_quorum_is_blamed_only_when_it_is
         with Node.open(cluster.path(2), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
             eventually(lambda: "no link to mx0 and mx1" in error_of_waiting(node))
             text = error_of_waiting(node)
-            assert "other tables: rows" in text
+            assert "schemas differ: rows" in text
             assert "Migration(old=..., new=...)" in text
             assert "start" not in text
 

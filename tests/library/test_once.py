@@ -156,7 +156,10 @@ def test_an_id_answers_for_no_other_object_at_any_node(cluster: Cluster, host: H
     waiting = len(Jobs(host))
     with once(request):
         Runs(cluster[1]).add(1, name)
-    with once(request), pytest.raises(Rejected, match=r"of 'jobs.put' was used for 'runs.add' before") as caught:
+    with (
+        once(request),
+        pytest.raises(Rejected, match=r"of 'jobs.put' was already used for 'runs.add' before") as caught,
+    ):
         Jobs(host).put(name)
     assert caught.value.code == "id-reused"
     assert len(Jobs(host)) == waiting
@@ -201,7 +204,7 @@ def test_a_restarted_node_knows_the_first_use_from_its_log(cluster: Cluster, nam
         Runs(cluster[2]).add(1, name)
     cluster.stop(2)
     node = cluster.start(2)
-    with once(request), pytest.raises(Rejected, match=r"was used for 'runs.add'"):
+    with once(request), pytest.raises(Rejected, match=r"was already used for 'runs.add'"):
         Jobs(node).put(name)
     with once(request):
         assert Runs(node).add(1, name) == 1

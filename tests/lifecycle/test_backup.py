@@ -220,12 +220,12 @@ def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Pat
 
 def test_a_directory_that_is_not_empty_is_refused_unchanged(tmp_path: Path, file: Path) -> None:
     before = on_disk(tmp_path / "old")
-    with pytest.raises(StorageRefusal, match="is a data directory already"):
+    with pytest.raises(StorageRefusal, match="is already a data directory"):
         restored(tmp_path / "old", file)
     assert on_disk(tmp_path / "old") == before
     (tmp_path / "mine").mkdir()
     (tmp_path / "mine" / "letter").write_text("dear")
-    with pytest.raises(StorageRefusal, match="is not empty: it holds letter"):
+    with pytest.raises(StorageRefusal, match="is not empty: it contains letter"):
         restored(tmp_path / "mine", file)
     with Node.open(tmp_path / "old"), pytest.raises(StorageRefusal):
         restored(tmp_path / "old", file)

@@ -126,7 +126,7 @@ def test_other_files_are_refused(file: Path, tmp_path: Path) -> None:
     with pytest.raises(Refusal):
         verify(tmp_path)
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(Refusal, match="no regular file"):
+    with pytest.raises(Refusal, match="not a regular file"):
         verify(tmp_path / "pipe")
 
 

@@ -367,7 +367,7 @@ def test_recovery_is_refused_without_a_usable_state(template: Lost, copy: Path, 
     with pytest.raises(Rejected) as caught:
         backup.recover(alone, confirm="mail")
     assert caught.value.code == "quorum-not-lost"
-    with pytest.raises(StorageRefusal, match="is no data directory"):
+    with pytest.raises(StorageRefusal, match="is not a data directory"):
         backup.preview(tmp_path / "absent")
 
 

@@ -208,7 +208,7 @@ def test_init_does_not_overwrite_a_concurrent_init(tmp_path: Path, monkeypatch: 
         return DataDirectory.open(where)
 
     monkeypatch.setattr(DataDirectory, "open", late)
-    with pytest.raises(StorageRefusal, match="is a data directory already"):
+    with pytest.raises(StorageRefusal, match="is already a data directory"):
         init(path)
     with DataDirectory.open(path) as directory:
         assert [directory.read_node()["cluster_id"]] == finished

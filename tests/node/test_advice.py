@@ -278,8 +278,8 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
         monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
         with Node.open(cluster.path(1), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
             for each in (node, cluster[0]):
-                eventually(lambda: "other tables: rows" in remedy(each, "member-down"))  # noqa: B023
-                eventually(lambda: "other tables: rows" in remedy(each, "no-quorum"))  # noqa: B023
+                eventually(lambda: "schemas differ: rows" in remedy(each, "member-down"))  # noqa: B023
+                eventually(lambda: "schemas differ: rows" in remedy(each, "no-quorum"))  # noqa: B023
             cluster.kill(0)
             eventually(lambda: " recover --app MODULE:NAME" in remedy(node, "no-quorum"))
         cluster.start(0)

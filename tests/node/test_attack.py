@@ -185,7 +185,7 @@ def test_a_call_that_waits_when_the_node_stops_gets_the_reason_at_once(node: Nod
         fail()
 
     node._runtime.post(fail_before_it)
-    with pytest.raises(StorageFailed, match="stopped for good"):
+    with pytest.raises(StorageFailed, match="stopped after a fatal error"):
         node._runtime.call(lambda _: None, deadline=86_400)
 
 

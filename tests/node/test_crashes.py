@@ -63,7 +63,7 @@ def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     assert cluster.ask(victim, "arm", failpoint, 1) == "armed"
     cluster.insist(victim, "rotate")
     eventually(
-        lambda: f"ended with status {-signal.SIGKILL}" in str(cluster.ask(victim, "status")["alarms"]),
+        lambda: f"exited with status {-signal.SIGKILL}" in str(cluster.ask(victim, "status")["alarms"]),
         ANSWER_SECONDS,
         "the minting child dies",
     )

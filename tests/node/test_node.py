@@ -98,7 +98,7 @@ def test_what_a_machine_refuses_is_refused_and_undone(cluster: Cluster) -> None:
 
 
 def test_too_large_is_rejected(cluster: Cluster) -> None:
-    with pytest.raises(Rejected, match="bytes where at most"):
+    with pytest.raises(Rejected, match="bytes exceed the limit"):
         cluster.nodes[0].propose("counter", "x" * 300_000)
 
 

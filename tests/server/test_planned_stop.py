@@ -87,7 +87,7 @@ def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two
         node.wait_ready(0.1)
     alarm = eventually(lambda: node.status()["alarms"].get("no-quorum"))
     assert f"{partner} is down or unreachable. {node.name} gave up its vote when it stopped" in alarm
-    with pytest.raises(Unavailable, match="if that lasts, there is no quorum"):
+    with pytest.raises(Unavailable, match="if the problem persists, there is no quorum"):
         node.config.set("refused", 1, deadline=0.3)
 
     two.start(1 - away)

@@ -78,7 +78,7 @@ def test_nonsense_of_a_member_stops_no_node(name: str, victim: str) -> None:
 def test_a_term_has_one_leader() -> None:
     lab = lab_with_leader()
     for node in ("n1", "n2"):
-        with pytest.raises(FrameError, match="has another leader"):
+        with pytest.raises(FrameError, match="already has a different leader"):
             lab.nodes[node].deliver("n3", append(prevLogIdx=1, prevLogTerm=0, time=2.0**46))
     assert lab.is_leader("n1")
 
@@ -96,7 +96,7 @@ def test_an_entry_that_cannot_be_sent_on_is_not_taken() -> None:
 
 def test_terms_cannot_be_used_up_by_one_message() -> None:
     lab = lab_with_leader()
-    with pytest.raises(FrameError, match="beyond reach"):
+    with pytest.raises(FrameError, match="too far ahead"):
         lab.nodes["n2"].deliver("n3", {"type": "term", "term": lab.term("n2") + TERM_LEAP + 1})
     lab.nodes["n2"].deliver("n3", {"type": "term", "term": lab.term("n2") + TERM_LEAP})
     assert lab.term("n2") > TERM_LEAP
@@ -334,5 +334,5 @@ def test_what_nests_too_deeply_is_no_operation() -> None:
     deepest = operations.encode_operation(operation(operations.DEPTH - 3))
     assert operations.decode_operation(deepest) is not None
     assert operations.decode_operation(deepest[:-1] + b"\x91" + b"\xc0") is None
-    with pytest.raises(Rejected, match="nests deeper"):
+    with pytest.raises(Rejected, match="nested more than"):
         operations.encode_operation(operation(operations.DEPTH - 2))

@@ -74,16 +74,16 @@ def test_another_version_is_named_with_the_remedy(tmp_path: Path) -> None:
 
 
 def test_what_is_no_data_directory_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(StorageRefusal, match="no data directory"):
+    with pytest.raises(StorageRefusal, match="not a data directory"):
         DataDirectory.open(tmp_path / "absent")
-    with pytest.raises(StorageRefusal, match="no data directory"):
+    with pytest.raises(StorageRefusal, match="not a data directory"):
         DataDirectory.open(tmp_path)
     (tmp_path / "file").touch()
     with pytest.raises(StorageRefusal):
         DataDirectory.open(tmp_path / "file")
     with pytest.raises(StorageRefusal):
         DataDirectory.create(tmp_path / "file")
-    with pytest.raises(StorageRefusal, match="not empty: it holds file"):
+    with pytest.raises(StorageRefusal, match="not empty: it contains file"):
         DataDirectory.create(tmp_path)
 
 
@@ -104,7 +104,7 @@ def test_what_was_only_just_begun_is_begun_again_and_nothing_else(tmp_path: Path
     for name in ("join.json", "certificates/1/node.key"):
         with DataDirectory.open(root) as opened:
             opened.write(name, b"{}")
-        with pytest.raises(StorageRefusal, match="is a data directory already"):
+        with pytest.raises(StorageRefusal, match="is already a data directory"):
             DataDirectory.begin(root, lambda _: False)
         with DataDirectory.begin(root, lambda _: True), pytest.raises(StorageRefusal, match="already used by process"):
             DataDirectory.begin(root, lambda _: True)
@@ -122,7 +122,7 @@ def test_what_another_process_has_made_meanwhile_is_not_made_again(
         return directory._take_lock(path)
 
     monkeypatch.setattr(directory, "_take_lock", late)
-    with pytest.raises(StorageRefusal, match="is a data directory already"):
+    with pytest.raises(StorageRefusal, match="is already a data directory"):
         DataDirectory.create(root)
     DataDirectory.open(root).close()
 
@@ -223,7 +223,7 @@ def test_a_write_that_fails_leaves_the_old_file_and_nothing_else(tmp_path: Path)
 
 def test_a_node_file_that_is_damaged_is_not_believed(tmp_path: Path) -> None:
     with DataDirectory.create(tmp_path / "data") as directory:
-        with pytest.raises(StorageRefusal, match="no node yet"):
+        with pytest.raises(StorageRefusal, match="does not belong to a node yet"):
             directory.read_node()
         nowhere = [json.dumps({**NODE, "listen": each}).encode() for each in (["h"], ["h", "1"], [1, 1], "h")]
         for damaged in (b"", b"{", b"\xff", b"[]", b"{}", b"[" * 100_000, *nowhere):

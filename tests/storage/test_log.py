@@ -191,7 +191,7 @@ def test_a_missing_segment_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
     files(tmp_path)[number].unlink()
     with pytest.raises(StorageFailed, match="the segment that holds entry 1 is missing") as caught:
         LogStore(tmp_path)
-    assert str(tmp_path) in str(caught.value) and "join again" in caught.value.remedy
+    assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
 
 
 def test_what_was_being_filled_when_the_node_ended_is_nothing(tmp_path: Path) -> None:
@@ -297,7 +297,7 @@ def test_whatever_else_is_changed_is_damage(tmp_path: Path) -> None:
             file.write_bytes(changed)
             with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its checksum") as caught:
                 LogStore(tmp_path)
-            assert str(tmp_path) in str(caught.value) and "join again" in caught.value.remedy
+            assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
             assert file.read_bytes() == changed
 
 
@@ -351,7 +351,7 @@ def test_a_name_that_is_no_segments_is_refused(tmp_path: Path, name: str) -> Non
     written(tmp_path, appends(1, 1))
     (file,) = files(tmp_path)
     (tmp_path / f"{name}.segment").write_bytes(file.read_bytes())
-    with pytest.raises(StorageFailed, match=f"is corrupt: {name}.segment is no name of a segment"):
+    with pytest.raises(StorageFailed, match=f"is corrupt: {name}.segment is not a valid segment name"):
         LogStore(tmp_path)
 
 
@@ -392,7 +392,7 @@ def test_a_segment_that_contradicts_the_one_before_is_damage() -> None:
     replay = Replay()
     first = segment.frame(1, [["segment", 0, 0, 0, None, 0]]) + segment.frame(2, [("append", b"a", 3, 1)])
     assert replay.add(first, 1) == SegmentPosition(len(first), 3)
-    with pytest.raises(segment.Damage, match="and should with"):
+    with pytest.raises(segment.Damage, match="instead of"):
         replay.add(segment.frame(3, [["segment", 3, 4, 0, None, 0]]), 3)
 
 
@@ -478,7 +478,7 @@ def test_a_missing_end_of_the_log_is_detected(tmp_path: Path) -> None:
     log.block()
     assert log.written == 2
     read_log(tmp_path).check(2)
-    with pytest.raises(StorageFailed, match="its end is missing: it has 2 frames, and had 3") as caught:
+    with pytest.raises(StorageFailed, match="its end is missing: it has 2 frames, but had 3") as caught:
         read_log(tmp_path).check(3)
-    assert str(tmp_path) in str(caught.value) and "join again" in caught.value.remedy
+    assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
     log.close()

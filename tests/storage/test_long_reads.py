@@ -87,7 +87,7 @@ def test_a_read_gets_half_of_the_room(tables: TablesOnDisk, chunks_taken: int, c
         next(chunks)
     tables.rewrite(50)
     assert tables.free_bytes() > DISK_RESERVE_BYTES + 3 * MIB
-    assert caplog.text.count("was ended unfinished") == 1
+    assert caplog.text.count("was aborted") == 1
     with pytest.raises(StorageFull, match="free space on that disk") as raised:
         next(chunks)
     assert raised.value.subject == str(tables.file.parent)
@@ -135,7 +135,7 @@ def test_a_stalled_read_is_ended_and_a_slow_one_is_not(tables: TablesOnDisk, mon
         next(slow)
         tables.rewrite(1)
     assert len(list(slow)) == ROWS - 20
-    with pytest.raises(Unavailable, match=r"took nothing.*check the pipe"):
+    with pytest.raises(Unavailable, match=r"accepted no data.*check the pipe"):
         next(stalled)
 
 

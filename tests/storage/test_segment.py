@@ -134,7 +134,7 @@ def test_a_head_that_is_there_and_another_is_damage_whatever_is_zero_behind_it()
     for place in range(begin, begin + segment.HEAD_BYTES):
         changed = bytearray(data)
         changed[place] ^= 0x55
-        with pytest.raises(Damage, match="fails its checksum in its head"):
+        with pytest.raises(Damage, match="fails its header checksum"):
             segment.torn_length(bytes(changed), SegmentPosition(begin, SEQUENCE))
     assert (
         segment.torn_length(without(data, [(512, 1024)]), SegmentPosition(begin, SEQUENCE)) == len(data) - 512 - begin

@@ -214,7 +214,7 @@ def test_the_tables_know_how_much_of_the_log_was_durable_before(tmp_path: Path) 
 
 def test_tables_that_are_no_regular_file_do_not_block(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "data.mdb")
-    with pytest.raises(StorageFailed, match="no regular file"):
+    with pytest.raises(StorageFailed, match="not a regular file"):
         LmdbTableStore(tmp_path)
 
 

@@ -107,7 +107,9 @@ def test_a_chain_that_holds() -> None:
     assert not certificates.key_matches(made.keys["a"], made.minted.certificates["b"])
 
 
-@pytest.mark.parametrize(("offset", "why"), [(-2 * DAY, "valid from"), (91 * DAY, "expired"), (101 * DAY, "expired")])
+@pytest.mark.parametrize(
+    ("offset", "why"), [(-2 * DAY, "not valid before"), (91 * DAY, "expired"), (101 * DAY, "expired")]
+)
 def test_a_chain_out_of_its_time(offset: datetime.timedelta, why: str) -> None:
     made = Hierarchy(["a"])
     with pytest.raises(Rejected, match=why):
@@ -140,7 +142,7 @@ def test_a_leaf_cannot_sign_certificates() -> None:
     forged = certificates.issue_leaf(key, issuer, key.public_key(), "raftcluster://mail/1/b", now())
     with pytest.raises(Rejected):
         certificates.verify_leaf(pem(forged), made.root)
-    with pytest.raises(Rejected, match="not a root"):
+    with pytest.raises(Rejected, match="not a cluster's root"):
         certificates.verify_leaf(pem(forged), made.minted.certificates["a"])
 
 
@@ -148,7 +150,7 @@ def test_an_unknown_self_signed_certificate_is_no_root() -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "c-1")])
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now() - DAY, now() + DAY)
-    with pytest.raises(Rejected, match="not a root"):
+    with pytest.raises(Rejected, match="not a cluster's root"):
         certificates.verify_root(pem(builder.sign(key, hashes.SHA256())))
 
 

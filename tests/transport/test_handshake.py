@@ -142,7 +142,7 @@ def test_refusals_have_the_name_in_the_text_and_the_id_as_subject() -> None:
     peers = {name: Peer(name, ("127.0.0.1", 1), frozenset(), f"mx-{name}") for name in "ab"}
     with pytest.raises(Refused, match="mx-b uses key") as pin:
         handshake.admit(SubjectId("mail", 1, "b"), b"3" * 32, "mail", peers)
-    with pytest.raises(Refused, match="mx-a is dialled") as direction:
+    with pytest.raises(Refused, match="mx-a must be dialed") as direction:
         handshake.check_direction("a", "b", lambda peer: peers[peer].label)
     assert (pin.value.subject, direction.value.subject) == ("b", "a")
 
@@ -150,7 +150,7 @@ def test_refusals_have_the_name_in_the_text_and_the_id_as_subject() -> None:
 def test_only_the_greater_id_dials() -> None:
     handshake.check_direction("b", "a")
     for dialler, accepts in (("a", "b"), ("a", "a")):
-        with pytest.raises(Refused, match="not the other way round"):
+        with pytest.raises(Refused, match="must be dialed by its peer"):
             handshake.check_direction(dialler, accepts)
 
 

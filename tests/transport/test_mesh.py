@@ -282,7 +282,7 @@ def test_a_copy_is_refused_and_the_original_stays_linked(
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
     copy = nodes.turned["copy"] = Turned(Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT))
     copy.mesh.configure(members)
-    with pytest.raises(Excluded, match=rf"{copied} runs at 127\.0\.0\.1 already, and a copy .* at 127\.0\.0\.4"):
+    with pytest.raises(Excluded, match=rf"{copied} is already running at 127\.0\.0\.1, and a copy .* at 127\.0\.0\.4"):
         until(lambda: False, "the copy stops", a, b, copy)
     assert (a.seen, b.seen, copy.seen) == ([Up("b")], [Up("a")], [])
 

@@ -141,7 +141,7 @@ def test_a_read_that_the_store_ends_is_no_damage_and_names_the_remedy(
     monkeypatch.setattr(table_checker, "check_image", check_after_writes)
     report = cluster.nodes[0].verify()
     assert all("free space on that disk" in each.reason for each in report.nodes)
-    with pytest.raises(Unavailable, match="was ended unfinished"):
+    with pytest.raises(Unavailable, match="was aborted"):
         report.check()
 
 

@@ -62,7 +62,9 @@ def test_a_frozen_node_says_what_signing_needs(node_command: list[str], tmp_path
     def refusal(*python: Path) -> str:
         done = subprocess.run([*node_command, *python], input="", capture_output=True, text=True, timeout=SECONDS)
         assert done.returncode == 1
-        assert "name a Python that can import raftcluster: raftcluster.set_interpreter(PATH)" in done.stderr
+        assert (
+            "specify a Python interpreter that can import raftcluster: raftcluster.set_interpreter(PATH)" in done.stderr
+        )
         return done.stderr
 
     assert "a node signs certificates in a separate Python process" in refusal()

@@ -186,7 +186,7 @@ def test_includes_count_with_their_comments(tmp_path: Path) -> None:
 
 def test_a_pipe_in_place_of_a_file_is_refused(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(Refusal, match="/pipe cannot be read: it is no regular file"):
+    with pytest.raises(Refusal, match="/pipe cannot be read: not a regular file"):
         Site(tmp_path).read("/pipe")
 
 

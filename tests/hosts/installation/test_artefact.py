@@ -79,7 +79,7 @@ def test_long_and_endless_files_are_refused(tmp_path: Path, name: str, size: int
         read(tmp_path)
     file.unlink()
     os.mkfifo(file)
-    with pytest.raises(Refusal, match="no regular file"):
+    with pytest.raises(Refusal, match="not a regular file"):
         read(tmp_path)
 
 
