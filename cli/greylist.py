@@ -1,8 +1,9 @@
-"""`raftcluster greylist`: settings and triplets."""
+"""`raftcluster greylist`: settings, triplets and the built-in exemptions."""
 
 from __future__ import annotations
 
 import time
+import tomllib
 import zlib
 from collections.abc import Iterator
 from gzip import BadGzipFile, GzipFile
@@ -28,7 +29,6 @@ from raftcluster.cli.common import (
     reason_option,
     terminal_progress,
 )
-from raftcluster.cli.greylist_exemptions import exemptions
 from raftcluster.cli.greylist_lists import lists
 from raftcluster.cli.greylist_move_in import move_in
 from raftcluster.cli.greylist_report import report
@@ -37,6 +37,7 @@ from raftcluster.internal.arguments import to_switch
 from raftcluster.internal.throttling.duty_cycle import rest_after
 
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
+_EXEMPTION_SWITCHES = {"exempt_roles": "role addresses", "exempt_providers": "providers"}
 
 _LOOK_AT = 1_000_000
 """Maximum number of triplets that `list` has the node scan per call.
@@ -260,7 +261,37 @@ def import_(file: Path, strict: bool, reason: str) -> None:
         progress(f"warning: {output.text(warning)}")
 
 
+@greylist.group(cls=Commands)
+def exemptions() -> None:
+    """Show and renew the built-in exemptions."""
+
+
+@exemptions.command()
+def show() -> None:
+    """Print the built-in providers and role addresses.
+
+    Both lists are always printed. A warning is shown if a list does not apply because the setting `exempt_roles` or
+    `exempt_providers` is off.
+    """
+    text = control().greylist.exemptions()
+    settings = dict(control().greylist.settings())
+    output.result(tomllib.loads(text), lambda _: output.echo(text, nl=False))
+    for name, listed in _EXEMPTION_SWITCHES.items():
+        if not settings[name]:
+            progress(f"warning: these {listed} are not exempt, because the setting {name} is off")
+
+
+@exemptions.command()
+@reason_option
+def renew(reason: str) -> None:
+    """Fetch the providers' address ranges from their SPF records.
+
+    Mail from these ranges then passes on all nodes. The ranges are stored as the list `provider-ranges`. If a
+    provider's record cannot be read, the provider is reported and its old ranges are kept. Run this weekly on one host.
+    """
+    output.result(control().greylist.renew_exemptions(author=author(), reason=reason), output.document)
+
+
 greylist.add_command(lists)
-greylist.add_command(exemptions)
 greylist.add_command(report)
 greylist.add_command(move_in)
