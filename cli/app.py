@@ -44,8 +44,8 @@ app_option = click.option(
 def load_app(app: str | None, *keys: str) -> dict[str, Any]:
     """Import the object that `--app` names, and return it as keyword arguments for the library.
 
-    If `app` is None and the command operates on the service's data directory, the service's application is imported
-    instead.
+    If `app` is None and the command operates on the systemd service's data directory, the application configured for
+    that service is imported instead.
 
     Args:
         app: The value of the option.

@@ -94,7 +94,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
 
 
 def _warn_of_held_mail(remedy: str) -> None:
-    """If the node holds any messages, warn that a backup without mail does not include them."""
+    """Warn that the backup omits held mail, if the node holds any. `remedy` is the command that would include it."""
     with suppress(raftcluster.RaftclusterError):  # A cluster without mail has no quarantine.
         if count := control().quarantine.usage()["messages"]:
             progress(_without_mail(count, remedy))

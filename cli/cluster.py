@@ -246,10 +246,11 @@ def transfer(node: str | None, reason: str) -> None:
 
 
 def _alarm_texts(status: NodeStatus) -> dict[str, str]:
-    """Return the alarm messages of all members by title, plus local alarms that the cluster does not list yet.
+    """Return the alarm messages to show in the status, keyed by title.
 
-    If the status recommends a `next_step` that has a command or concerns a different problem, the remedies of the
-    members' alarms are omitted, so that the operator does not get conflicting advice.
+    Covers the alarms of all members, plus local alarms that the cluster does not list yet. If the status recommends a
+    `next_step` that has a command or concerns a different problem, the remedies of the members' alarms are omitted, so
+    that the operator does not get conflicting advice.
     """
     alarms = raftcluster.NodeHealth.from_status(status).alarms if "cluster_alarms" in status else ()
     codes = {each.code for each in alarms}

@@ -40,7 +40,7 @@ TYPED_BYTES: Final = 64 * KIB
 
 DIRECTORY = "/var/lib/raftcluster"
 ERROR_KEYS: Final = "raftcluster.error-keys"
-"""The key in the context's `meta` under which a command can store extra fields for its JSON error output."""
+"""The key in click's `meta` for extra fields that a command wants to add to its JSON error output."""
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -252,7 +252,7 @@ invitation_options = options(
 
 
 def author() -> str:
-    """Return the calling user, recorded as the author of a change."""
+    """Return the current user's login name, to be recorded as the author of a change. Returns "" if it is unknown."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):  # a user id without a name
@@ -315,12 +315,16 @@ def terminal_progress() -> Callable[[str], None]:
 
 
 def confirmed(name: str | None) -> str:
-    """Return the cluster name that the user gave to confirm an irreversible command, prompting if `name` is None."""
+    """Return the cluster name that confirms an irreversible command: `name`, or if that is None, prompt for it."""
     return name if name is not None else str(click.prompt("This cannot be undone. The cluster's name", err=True))
 
 
 def pages(fetch: Callable[[str], Mapping[str, Any]], field: str) -> Iterator[dict[str, Any]]:
-    """Yield the records of all pages. `fetch(cursor)` returns a page with records in `field` and a `next` cursor."""
+    """Yield all records of a paginated call.
+
+    `fetch(cursor)` must return one page: a mapping with the records under the key `field`, and the cursor of the
+    following page under `next`.
+    """
     after = ""
     while True:
         page = fetch(after)

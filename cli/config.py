@@ -55,7 +55,7 @@ prefix_option = click.option("--prefix", default="", help="Only keys that begin 
 
 
 class Moment(Time):
-    """Parameter type for a revision (int), or a time in seconds since the epoch (float)."""
+    """Parameter type for a point in the configuration's history: a revision (int) or a Unix time (float)."""
 
     name = "revision|time"
     examples = f"17, {Time.examples}"

@@ -1,4 +1,4 @@
-"""`raftcluster destroy`: destroys the cluster, and follows the teardown until this node is completely removed."""
+"""`raftcluster destroy`: destroys the cluster, and reports progress until this node is completely removed."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def destroy(
 
 
 def _bury(data: bytes) -> str:
-    """Tear down this node using the tombstone `data`: through the running node, or else directly on disk."""
+    """Tear down this node using the tombstone in `data`. If the node is not running, work directly on its files."""
     try:
         return str(control().bury(data))
     except NotRunning:

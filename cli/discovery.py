@@ -52,10 +52,10 @@ def _complete_host(_ctx: click.Context, _param: click.Parameter, begun: str) -> 
 
 
 def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) -> F:
-    """Add the HOSTS argument, and the options for finding and logging in to hosts, to a command.
+    """Decorate a command with the HOSTS argument and the options for host discovery and SSH login.
 
-    The command receives `wanted` and `how`, a dict of the other arguments for `browse` and `examine`. If no hosts are
-    given at a terminal, `prompt` asks for them, and an empty answer enables discovery.
+    The command receives the host selection as `wanted`, and a dict of the other arguments for `browse` and `examine` as
+    `how`. If no hosts are given at a terminal, `prompt` asks for them, and an empty answer enables discovery.
     """
 
     @wraps(command)

@@ -40,14 +40,14 @@ _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisti
 _EXEMPTION_SWITCHES = {"exempt_roles": "role addresses", "exempt_providers": "providers"}
 
 _LOOK_AT = 1_000_000
-"""Maximum number of triplets that `list` has the node scan per call.
+"""Maximum number of triplets that the node scans per call during `greylist list`.
 
 This keeps each call far below its timeout, and lets the scan stop soon after the command exits.
 """
 _EXPORT_LINES = 1_000
 """Number of lines that `export` writes per chunk."""
 _LIST_SHARE = 1 / 3
-"""Fraction of its time that `list` spends fetching pages. It pauses otherwise, to leave the node free for checks."""
+"""Duty cycle of `greylist list`. It fetches pages for this fraction of the time, leaving the rest for mail checks."""
 _LONGEST_REST_SECONDS = 0.15
 """Maximum time that `list` pauses between two pages."""
 

@@ -46,7 +46,8 @@ def _checked_address(ctx: click.Context, param: click.Parameter, value: str) -> 
 def installation_options(command: F) -> F:
     """Add the installation options to a command.
 
-    The command receives a `Way` as its argument `way`, instead of the argument `how` that `host_options` passes.
+    The options are combined with the `how` dict from `host_options` into a `raftcluster.Way`, which the command
+    receives as `way` instead of `how`.
     """
 
     @wraps(command)

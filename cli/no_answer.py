@@ -1,4 +1,4 @@
-"""Diagnosis of a node that does not answer a status request, shared by `status` and `health`."""
+"""Diagnostics for a node that does not answer a status request, shared by `status` and `health`."""
 
 from __future__ import annotations
 

@@ -139,7 +139,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable
 
 
 def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:
-    """Return a function that prints records as a table of these fields."""
+    """Return a function that prints a list of records as a table, with one column for each field in `columns`."""
     titles = [_title(column) for column in columns]
     return lambda rows: table(titles, [[_value(column, row.get(column)) for column in columns] for row in rows])
 
@@ -163,9 +163,10 @@ def facts(values: Mapping[str, Cell]) -> None:
 
 
 def document(value: Mapping[str, Any]) -> None:
-    """Print a nested mapping: first its simple values, as name-value pairs.
+    """Print a nested mapping.
 
-    Each inner mapping follows as a block of its own, and each list of mappings as a table.
+    Simple values come first, as name-value pairs. Each inner mapping follows as a separate block, and each list of
+    mappings as a table.
     """
     nested = {name: each for name, each in value.items() if isinstance(each, Mapping) or _is_records(each)}
     facts({name: each for name, each in value.items() if name not in nested})

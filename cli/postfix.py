@@ -1,4 +1,4 @@
-"""`raftcluster postfix`: the Postfix settings that a site needs, and checks for those that break a feature."""
+"""`raftcluster postfix`: prints the Postfix settings that a site needs, and finds settings that break a feature."""
 
 from __future__ import annotations
 

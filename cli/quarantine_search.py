@@ -18,7 +18,7 @@ _CELL_CHARACTERS: Final = 60
 """Maximum length of a table cell, so that one long subject does not widen every row."""
 _PAGE: Final = 100
 _RELEASED_TERMS: Final = {"sender", "recipient", "address", "since"}
-"""The search terms that a version 0.2 node supports through `list`. That version has no `search`."""
+"""Search terms that also work on a version 0.2 node, which has `list` but no `search`."""
 
 
 def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
@@ -34,7 +34,7 @@ def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, 
 
 
 def description(ident: str) -> dict[str, Any]:
-    """Return the details from a message's header, or an empty dict if the node runs version 0.2."""
+    """Return a held message's From header, subject and filter verdict. Empty if the node runs version 0.2."""
     try:
         found = control().quarantine.describe(ident)
     except NodeTooOld:

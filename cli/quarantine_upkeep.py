@@ -92,7 +92,7 @@ def _show_settings(values: Mapping[str, Any]) -> None:
 
 
 def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the selection options that were given. It is a usage error to give both options and `ids`, or neither."""
+    """Return the selection options that were given. Raises a usage error unless there are either options or `ids`."""
     terms = {name: value for name, value in selection.items() if value is not None}
     for name, value in terms.items():
         if value == "":  # A script's empty variable must not widen the selection.

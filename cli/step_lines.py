@@ -31,7 +31,7 @@ def _alternative_lines(alternative: AlternativeRow) -> Iterator[str]:
 
 
 def _condition_texts(conditions: Sequence[ConditionRow]) -> list[str]:
-    """Return the conditions' texts, merging all "host is lost for good" conditions into one."""
+    """Return the text of each condition. Multiple conditions about permanently lost hosts are merged into one."""
     gone = [each["host"] for each in conditions if each["code"] == "gone"]
     if len(gone) < 2:
         return [each["text"] for each in conditions]
@@ -48,7 +48,10 @@ def _command_line(command: CommandRow) -> str:
 
 
 def _alternatives_of_0_4(step: NextStep, conditions: Sequence[ConditionRow] = ()) -> list[AlternativeRow]:
-    """Convert a step from a release 0.4 node to alternatives. That release describes losses only in the cause text."""
+    """Convert a `NextStep` from a version 0.4 node to a list of alternatives.
+
+    Their `loss` is always None, because 0.4 describes data loss only in the text of the cause.
+    """
     host = step["host"]
     text = step["cause"] if conditions else ""
     command = CommandRow(host=host, action="run", text=text, command=step["command"])

@@ -85,7 +85,7 @@ def _is_service_link(variable: str, value: str) -> bool:
 
 
 def _meant(name: str, known: list[str]) -> str | None:
-    """Return the known name that differs from `name` by a few letters, or by leading or trailing words, if any."""
+    """Return the known name that `name` was probably meant to be, or None. Allows typos, and extra or missing words."""
     longest_first = sorted(known, key=len, reverse=True)
     candidates = [
         _closest(name, known),

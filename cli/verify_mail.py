@@ -1,4 +1,4 @@
-"""Output of the held mail findings of `raftcluster verify`."""
+"""Printing of the `raftcluster verify` results for held mail."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _KINDS: Final = {
 
 
 def warn_of_unchecked_mail(report: Mapping[str, Any]) -> None:
-    """Print a warning if there is held mail whose files the report does not cover."""
+    """Print a warning if the cluster has held mail, but `verify` did not check the message files."""
     if "held_mail" not in report and any(each["table"] == _TABLE and each["rows"] for each in report["tables"]):
         progress("the files of held mail are not checked: that needs a running node of version 0.4 or later")
 

@@ -379,7 +379,7 @@ def is_named(candidate: Candidate, hosts: Sequence[str]) -> bool:
 
 
 class _Session:
-    """Context manager that queries the hosts of one deployment call and provides access to them."""
+    """Context manager for one deployment call. Queries the hosts on entry, and then provides access to them."""
 
     def __init__(self, wanted: Wanted | Sequence[str], way: Way) -> None:
         self._wanted = wanted
@@ -464,7 +464,10 @@ class _Session:
         return TargetHost(host.name, shell_of(host.candidate, self._login, self._way.password), host.facts, paths)
 
     def member(self, members: Sequence[CheckedHost]) -> MemberCommand | None:
-        """Return a command runner for the local node, or else the first of `members`. None if neither exists."""
+        """Return a function that runs `raftcluster` commands on a member, or None if there is no member.
+
+        The local node is preferred. Otherwise, the first of `members` is used.
+        """
         return next(iter(self._commands(members).values()), None)
 
     def clones(self, members: Sequence[CheckedHost]) -> dict[str, Refusal]:
@@ -487,7 +490,7 @@ class _Session:
         return quarantine_options(statuses_of(self._commands(members)).values())
 
     def _commands(self, members: Sequence[CheckedHost]) -> dict[str, MemberCommand]:
-        """Return command runners by host name: first for the local node, if any, then for `members`."""
+        """Return a `MemberCommand` for each host by name: first for the local node, if any, then for `members`."""
         commands: dict[str, MemberCommand] = {}
         if self._here is not None and self._here.node is not None:
             commands["this host"] = partial(run_here, str(self._way.directory))

@@ -17,7 +17,7 @@ from typing import Final, Literal
 from raftcluster.errors import Refusal
 
 SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
-"""Directories to search for Postfix's programs after $PATH, which does not include them for most users."""
+"""Fallback directories for Postfix's programs, which are not in most users' $PATH."""
 POSTCONF_SECONDS: Final = 10.0
 """Timeout for one run of `postconf`."""
 
@@ -43,7 +43,7 @@ _KEY: Final = re.compile(r'(?:[^\s"\\]+|\\.?|"(?:[^"\\]|\\.)*"?)*', re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A Postfix setting that defeats greylisting, the shared tables or the quarantine."""
+    """A Postfix setting that keeps greylisting, the shared tables or the quarantine from working as intended."""
 
     level: Literal["error", "warning"]
     """`error` if mail is lost or stalled, which raises an alarm. `warning` if mail flows, but not as intended."""
@@ -129,7 +129,10 @@ class Configuration:
         return postconf("-m", directory=self._directory).split()
 
     def opened_type(self, kind: str) -> str:
-        """Return the type that Postfix really opens for a table type. Since 3.11 it can redirect Berkeley DB types."""
+        """Return the table type that Postfix actually uses when a table is configured as `kind`.
+
+        Postfix 3.11 and later can redirect the Berkeley DB types to other types.
+        """
         successor = {"hash": "default_database_type", "btree": "default_cache_db_type"}.get(kind)
         is_redirecting = self.value("non_bdb_migration_level").startswith("enable-")
         return self.value(successor) if successor and is_redirecting else kind
@@ -147,9 +150,9 @@ class Configuration:
         return self._expansions[arguments]
 
     def sources(self, name: str, service: MasterService | None = None) -> set[str]:
-        """Return the settings that make up a parameter's value, as seen by `service` if one is given.
+        """Return the names of the settings that contribute to a parameter's value, as seen by `service` if given.
 
-        They are the parameter's own setting, and those of all `$name`s that it references directly or indirectly.
+        The result includes the parameter itself, and every `$name` that it references directly or indirectly.
         """
         found: set[str] = set()
         waiting = [name]
@@ -165,7 +168,10 @@ class Configuration:
         return setting in self._written
 
     def setting(self, name: str, service: MasterService | None = None) -> str:
-        """Return where `service` gets a parameter from: `smtp/inet/NAME` if it overrides it, or else just the name."""
+        """Return the name of the setting from which `service` gets the parameter `name`.
+
+        That is an override such as `smtp/inet/NAME` if the service has one, and otherwise `name` itself.
+        """
         return f"{service.key}/{name}" if service is not None and name in service.overrides else name
 
     def settings(self) -> Iterator[tuple[str, str]]:
@@ -382,7 +388,10 @@ def item_spans(value: str) -> list[tuple[int, int]]:
 
 
 def split_entry(kind: str, line: str) -> tuple[str, str]:
-    """Return the key and the value in a logical line of a table of this type. `if` and `endif` have no value."""
+    """Split a logical line of a lookup table of type `kind` into (key, value).
+
+    In cidr, pcre and regexp tables, an `if` or `endif` line is returned whole, with an empty value.
+    """
     if kind in ("cidr", "pcre", "regexp") and re.match(r"(?:end)?if\b", line, re.IGNORECASE):
         return line, ""
     if kind in ("cidr", "pcre", "regexp"):

@@ -45,7 +45,7 @@ _ACTION: Final = re.compile(
 FINAL_RESTRICTIONS: Final = ("permit", "reject", "defer")
 """Restrictions after which Postfix ignores the rest of the list."""
 MAYBE_FINAL: Final = re.compile(r"permit_\w+|(?:reject|defer)_unauth_destination", re.IGNORECASE)
-"""Matches restrictions that may decide all mail that reaches them, depending on the table's key and position."""
+"""Matches restrictions that may end evaluation for all mail, depending on the table's key and position."""
 
 
 def is_restriction(word: str) -> bool:

@@ -1,7 +1,7 @@
-"""Types of the dicts that the mail features' calls return to workers and clients.
+"""Types of the dicts that workers and clients receive from mail-related calls.
 
-Where the node's own method returns an instance of a class instead, that class documents the fields, and a test keeps
-the two in sync.
+If the corresponding method on the node returns a class instance instead of a dict, that class documents the fields, and
+a test keeps the two in sync.
 """
 
 from typing import Literal, TypedDict

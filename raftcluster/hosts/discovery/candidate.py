@@ -14,7 +14,7 @@ PORT: Final = 9777
 
 
 class State(StrEnum):
-    """A host's state according to a source. If sources disagree, the state defined first here wins."""
+    """A host's state according to a discovery source. If sources disagree, the earliest value in this enum wins."""
 
     MEMBER = "member"
     """Active in the failover cluster."""
@@ -88,7 +88,7 @@ class Candidate:
     cluster: Reach = Reach.UNTRIED
     """The result of connecting to the cluster port. `OPEN` means that something, such as a node, is listening."""
     ssh_name: str = ""
-    """The name under which ssh_config has settings for this host, such as `HostName` or `Port`. Empty if none."""
+    """The name that selects this host's ssh_config settings, such as `HostName` or `Port`. Empty if it has none."""
 
     @property
     def wanted(self) -> bool:

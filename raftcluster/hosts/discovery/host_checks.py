@@ -183,7 +183,8 @@ def _distinct(hosts: Sequence[CheckedHost]) -> list[CheckedHost]:
 def _realm(facts: HostFacts | None, declared: str | None) -> str | None:
     """Return the host's trust realm, or None if it is unknown.
 
-    The `declared` realm, if given, applies to a host that is not enrolled or whose realm could not be detected.
+    `declared` is the realm that the operator specified, if any. It applies to a host that is not enrolled or whose
+    realm could not be detected.
     """
     detected = facts.realm if facts is not None else None
     return detected if declared is None or detected not in (None, STANDALONE) else declared

@@ -53,7 +53,7 @@ class _Host:
 
 
 def candidates(sightings: Sequence[Sighting], lookup: NameLookup, port: int = PORT) -> list[Candidate]:
-    """Return one candidate per host, in order of first sighting.
+    """Merge `sightings` into one `Candidate` per host, in the order in which the hosts first appear.
 
     `port` is the cluster port for hosts whose sources do not specify one.
     """

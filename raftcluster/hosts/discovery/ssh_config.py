@@ -49,7 +49,7 @@ def configured(candidate: Candidate, typed: Sequence[str], login: Login, lookup:
 
 
 def _with_own_credentials(candidate: Candidate, names: Sequence[str], login: Login) -> list[str]:
-    """Return the `names` for which ssh_config specifies a user or key other than the default for all hosts."""
+    """Return the subset of `names` that have a host-specific user or key in ssh_config."""
 
     def credentials(name: str) -> list[tuple[str, str]]:
         return ssh_to(replace(candidate, ssh_name=name), login).credentials()

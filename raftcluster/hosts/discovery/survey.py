@@ -1,4 +1,4 @@
-"""The discovery run: query the providers, merge their sightings, and probe each host's ports. Read-only."""
+"""Host discovery: queries the providers, merges their results, and probes each host's ports. Read-only."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ FILE: Final = "firewall.json"
 """The file in the data directory that stores `MemberAddresses`."""
 
 LINKS: Final = 4
-"""Maximum number of link addresses remembered per member."""
+"""Maximum number of observed connection addresses to remember per member."""
 NAMES_SECONDS: Final = 60.0
 """How long name lookups are cached, and thus how long a node that has moved may wait to be admitted."""
 ADDRESSES: Final = 16
@@ -59,7 +59,7 @@ class WantedRules:
     members: Mapping[str, str]
     """The host name or address of each other member, by node id."""
     links: Mapping[str, str] = field(default_factory=dict)
-    """The link address of each connected member, by node id."""
+    """The address of the current connection to each member, by node id. Disconnected members are omitted."""
     invited: Mapping[str, int] = field(default_factory=dict)
     """Seconds until each invitation expires, by invited name or address."""
     former: frozenset[str] = frozenset()
@@ -176,7 +176,10 @@ class FirewallReconciler(Background):
         return INTERVAL_SECONDS
 
     def _check_foreign_rules_only(self) -> None:
-        """Check other programs' rules while the membership is unknown, since they may be keeping the node behind."""
+        """Check only other programs' firewall rules. Used while the node does not know the membership.
+
+        Those rules may be the reason why the node cannot catch up.
+        """
         with self._lock:
             if self._closed.is_set() or "firewall" in self._troubles:  # Only a correct table clears that alarm.
                 return

@@ -25,7 +25,7 @@ from raftcluster.hosts.addresses import canonical
 Json = Any
 PREFIX: Final = "raftcluster_"
 PRIORITY: Final = -10
-"""Chain priority. Runs before the usual filter chains (0), so that they do not count dropped packets as accepted."""
+"""Hook priority of our chain. It runs before the usual filter chains (0), so they never count packets that we drop."""
 SLACK_SECONDS: Final = 5
 """Tolerance when comparing element timeouts, which the kernel counts down."""
 _SETS: Final = ("members4", "invited4", "members6", "invited6")

@@ -237,7 +237,10 @@ def given_or_built(given: Path | None, folder: Path) -> Artefact:
 
 
 def _add_native_wheels(folder: Path) -> None:
-    """Download published native wheels for other hosts, and delete the host-specific wheels that they supersede."""
+    """Download published wheels of the native dependencies for each supported Python version.
+
+    Host-specific wheels that the downloads supersede are deleted.
+    """
     built = [each for each in _wheels(folder) if not each.name.endswith("-any.whl")]
     systems = [*(f"manylinux_2_{minor}" for minor in range(GLIBC, 16, -1)), "manylinux2014"]
     words = ["--no-deps", "--only-binary=:all:", f"--dest={folder / WHEELS}"]

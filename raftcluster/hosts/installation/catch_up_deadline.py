@@ -13,7 +13,7 @@ REPORT_SECONDS: Final = 30.0
 
 
 class CatchUpDeadline:
-    """A deadline that resets whenever a snapshot transfer makes progress or a member gains on the leader."""
+    """A deadline that resets whenever a snapshot transfer makes progress or a member's replication lag shrinks."""
 
     def __init__(self, seconds: float, say: Callable[[str, str], None]) -> None:
         """Allow `seconds` without progress. `say` is called with a member's name and a progress message."""

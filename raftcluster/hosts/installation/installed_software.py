@@ -19,7 +19,7 @@ from raftcluster.internal.system.file_status import is_file
 
 PACKAGE_FILES: Final = Path("/var/lib/dpkg/info/raftcluster.list")
 SECONDS: Final = 330.0
-"""Timeout for the `uninstall` script. Longer than the script itself waits for a push in progress."""
+"""Timeout for the `uninstall` script. Longer than the time that the script waits for a running push to finish."""
 _PARTS: Final = {"unit": UNIT, "options": OPTIONS, "command": COMMAND, "log": LOG, "user": f"the user {USER}"}
 """The items that a push installs outside the prefix, keyed by their names in the file `PREFIX/before`."""
 
@@ -60,7 +60,7 @@ def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
 
 
 def prefix_for(directory: str | os.PathLike[str]) -> str:
-    """Return the installation prefix if the running raftcluster was pushed for the node in `directory`, else ""."""
+    """Return the installation prefix if `push` installed this raftcluster for the node in `directory`, or else ""."""
     software = here()
     return str(software.prefix) if software.is_for(directory) else ""
 

@@ -27,7 +27,7 @@ def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
 
 
 def report_quarantine(rollout: Rollout, works: Sequence[Work]) -> None:
-    """Report whether each host that should have inherited the members' quarantine is running it."""
+    """Tell the operator whether each new voter that inherited the quarantine options is running a quarantine."""
     for work in works:
         if not work.options or not work.status:
             continue

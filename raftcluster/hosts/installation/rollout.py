@@ -162,7 +162,7 @@ class Rollout:
         self.say(work.name, step)
 
     def run_steps(self, work: Work, steps: Sequence[InstallStep]) -> None:
-        """Run those of `steps` that the host still needs. Errors propagate to the caller."""
+        """Run each of `steps` that the host still needs. Errors propagate to the caller."""
         for step in [each for each in work.left if each in steps]:
             match step:
                 case InstallStep.COPY:

@@ -17,7 +17,7 @@ from raftcluster.hosts.remote.facts import PIP_WHEELS
 from raftcluster.hosts.script_files import read_script
 
 READINESS: Final = "raftcluster/server/supervisor.py"
-"""A file whose presence shows that a release notifies systemd when it is ready."""
+"""A source file that exists only in releases that notify systemd when the node is ready."""
 
 HEAD: Final = read_script(
     "head.sh", COMMAND=COMMAND, LOG=LOG, OPTIONS=OPTIONS, READINESS=READINESS, UNIT=UNIT, USER=USER

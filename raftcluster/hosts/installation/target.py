@@ -1,4 +1,4 @@
-"""`TargetHost`, the interface to a host being installed. Each operation runs one script there as root."""
+"""`TargetHost`, the interface to a host during installation. Each operation runs one script on the host as root."""
 
 from __future__ import annotations
 

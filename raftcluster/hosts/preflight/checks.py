@@ -123,7 +123,7 @@ class Report:
 
 
 Finding = tuple[Outcome, str, str]
-"""The outcome, text and remedy of a check."""
+"""The result of a preflight check, as (outcome, message, remedy)."""
 
 
 def examine(
@@ -167,7 +167,7 @@ def _unknown(text: str = "not checked: there is no way in") -> Finding:
 
 
 def _presented_keys(host: CheckedHost, login: Login) -> str:
-    """Return the host's key fingerprints for the operator to verify if its key is unknown or has changed, else ""."""
+    """Return the host's key fingerprints for the operator to verify, or "" unless its key is unknown or changed."""
     failure = host.failure.failure if isinstance(host.failure, SshFailed) else None
     if failure not in (Failure.KEY_UNKNOWN, Failure.KEY_CHANGED):
         return ""

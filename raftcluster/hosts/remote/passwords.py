@@ -64,7 +64,10 @@ class Askpass:
 
 
 def _folder_for_programs() -> str:
-    """Return a writable directory not mounted noexec (as /tmp is on hardened hosts), or raise `Refusal`."""
+    """Return a writable directory from which programs can be run. Raises `Refusal` if there is none.
+
+    /tmp does not always qualify, because hardened hosts mount it noexec.
+    """
     folders = [tempfile.gettempdir(), os.environ.get("XDG_RUNTIME_DIR", ""), os.path.expanduser("~")]
     for folder in folders:
         if os.access(folder, os.W_OK) and not os.statvfs(folder).f_flag & os.ST_NOEXEC:

@@ -13,16 +13,16 @@ from raftcluster.mail.greylist.machine.rules import Triplet, normal_sender, to_b
 from raftcluster.mail.greylist.machine.selection import Selection
 
 _SAMPLE_BYTES: Final = 16_384
-"""Size of the sample of a mail log block that is used to find the rarest part of a search."""
+"""Number of bytes sampled from a mail log block to estimate which search substring is the rarest."""
 _VERBATIM: Final = re.compile(rb"[0-9a-z._-]+")
-"""Matches the address characters that are written identically in a record and in a mail log line."""
+"""Matches a run of address characters that look the same in a greylist record and in a JSON mail log line."""
 _LOGGED_ADDRESS: Final = re.compile(rb',"(?:sender|recipient)":"([^"\\]*+(?>(?:\\.[^"\\]*+)*))')
 
 
 class AddressSearch(Selection):
-    """Selects the records in which every word of a search string occurs, each in either the sender or the recipient.
+    """A filter for greylist records. A record matches if each search word occurs in its sender or its recipient.
 
-    `raftcluster.mail.address_matching` defines the forms of an address in which a word is looked for.
+    `raftcluster.mail.address_matching` defines the forms of an address that are searched.
     """
 
     def __init__(self, text: str) -> None:
@@ -32,7 +32,11 @@ class AddressSearch(Selection):
         self.hint = self._words[0].hint.pattern
 
     def candidates(self, rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Prefilter rows: keep those with all words, and non-ASCII rows, which must be decoded to ignore case."""
+        """Cheaply discard the rows that cannot match.
+
+        Keeps the rows that may contain all search words. Also keeps all non-ASCII rows, because a case-insensitive
+        comparison would have to decode them.
+        """
         start = FRESH.size
         for word in self._words:
             search = word.hint.search
@@ -51,7 +55,7 @@ class AddressSearch(Selection):
         return self._is_among(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
 
     def _is_among(self, *addresses: bytes) -> bool:
-        """Return whether each word occurs in one of these addresses."""
+        """Return whether every search word occurs in at least one of `addresses`."""
         forms = "\n".join(fold(form) for address in addresses for form in forms_of(_text(address)))
         return all(word.is_in(forms) for word in self._words)
 
@@ -85,16 +89,19 @@ class _Word:
         return any(form in folded for form in self._forms)
 
     def may_be_in(self, logged: bytes) -> bool:
-        """Return whether this lowercase mail log text contains all pieces of one of the word's forms."""
+        """Return whether the lowercase log text `logged` may contain this word. False positives are possible."""
         return any(all(map(logged.count, pieces)) for pieces in self._pieces)
 
     def rarest_pieces(self, sample: bytes) -> set[bytes]:
-        """Return each form's rarest piece in `sample`. Any line that contains the word contains one of them."""
+        """Return substrings to scan the log for. Any line that contains this word contains at least one of them.
+
+        For each form of the word, the substring that is rarest in `sample` is chosen.
+        """
         return {min(pieces, key=sample.count) for pieces in self._pieces}
 
 
 def _record_pattern(form: str) -> str:
-    """Return a regex that matches a packed record if one of its addresses may contain this form of a word."""
+    """Return a regex that prefilters packed greylist records for addresses that may contain `form`."""
     user, at, domain = map(re.escape, form.partition("@"))
     if not at:
         return user
@@ -102,7 +109,7 @@ def _record_pattern(form: str) -> str:
 
 
 def _logged_pieces(form: str) -> list[bytes]:
-    """Return the substrings that a log line must have if an address in it contains `form`, longest first."""
+    """Return the substrings that must appear in a log line whose address contains `form`, longest first."""
     pieces = _VERBATIM.findall(form.encode())
     if not form.isascii():
         pieces.append(b"\\u")  # JSON escapes such characters.

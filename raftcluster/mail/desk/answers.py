@@ -1,4 +1,4 @@
-"""Definitions shared by the help desk's answers about waiting mail and about held mail."""
+"""Definitions shared by the help desk's handlers for waiting mail and for held mail."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 
 DESK_CHANGE_SECONDS: Final = 10.0
-"""Timeout for a change triggered by a button. Long enough to outlast an election."""
+"""Timeout for a change that a help desk user requests. Long enough to outlast an election."""
 
 ASK_ADMINISTRATOR: Final = "Ask the mail administrator."
 

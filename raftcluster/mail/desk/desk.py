@@ -48,9 +48,9 @@ DESK_ROWS: Final = 100
 DESK_SEARCH_SECONDS: Final = 1.0
 """Search time per request. The page continues the search with its next request."""
 DESK_SEARCH_SHARE: Final = 0.2
-"""Maximum share of time that all table searches together may use, so that mail checks are not starved."""
+"""Maximum fraction of time that all table searches together may use, so that mail checks are not starved."""
 DESK_SMALL_RECORDS: Final = 50_000
-"""Maximum number of greylist records that can be scanned within a second.
+"""Largest greylist, in records, that can be scanned within a second.
 
 Up to this size, the request that finishes reading the mail logs also scans the records before it returns.
 """
@@ -84,7 +84,7 @@ class _Part(NamedTuple):
     next: str
     """The position at which the search continues. Empty when it is finished."""
     progress: float
-    """The share of the search that is done, from 0 to 1."""
+    """The fraction of the search that is complete, from 0 to 1."""
     unread: int = 0
     """Number of held messages that may match, but whose headers this host cannot read."""
 
@@ -142,7 +142,10 @@ class Desk:
             self._running -= 1
 
     def _search(self, step: Callable[[str], _Part], after: str) -> _Part:
-        """Run steps until the search ends, the request's time is up or there are enough rows, and merge the results."""
+        """Call `step` repeatedly, starting at the cursor `after`, and merge the results.
+
+        Stops when the search is finished, after `DESK_SEARCH_SECONDS`, or once there are `DESK_ROWS` rows.
+        """
         mails = list[Row]()
         unread = 0
         end = time.monotonic() + DESK_SEARCH_SECONDS

@@ -1,8 +1,9 @@
 """Reconstructs what happened to the deferred mail from one sender to one recipient. This module is pure.
 
-The mail logs contain the attempts, which are grouped into mails by the same rule as in the report (`maillog.waits`).
-The records only show what is still waiting, which matters if a log is missing or too short: a waiting record
-contributes its deferral, and a record that no longer waits keeps the desk from claiming that its mail never came back.
+The mail logs contain the delivery attempts, which are grouped into mails by the same rule as in the report
+(`maillog.waits`). The greylist records only show what is still waiting, which matters if a log is missing or too short.
+A waiting record stands in for a deferral that is missing from the logs. A record that has passed keeps the desk from
+claiming that its mail was never retried.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raftcluster.mail.maillog.entry import REJECTED, MailLogEntry
 from raftcluster.mail.maillog.waits import DEFERRALS, SILENCE_SECONDS, MailWait, OpenWaits
 
 _CLOCK_MARGIN_SECONDS: Final = 2.0
-"""Tolerance between the two timestamps of one attempt: records use cluster time, and log entries the host's clock."""
+"""Allowed difference between an attempt's time in its record (cluster time) and in the log (the host's clock)."""
 
 
 class FoundRecord(NamedTuple):
@@ -34,7 +35,7 @@ class FoundRecord(NamedTuple):
     """True if the record's last attempt passed."""
 
     def last_attempt(self) -> MailLogEntry:
-        """Return the entry that a mail log would contain if the last attempt had been deferred."""
+        """Build a mail log entry that represents the record's last attempt as a deferral."""
         network, sender, recipient = (part.decode("utf-8", "surrogateescape") for part in self.triplet)
         reason = "early" if self.record.first < self.record.last else "new"
         client = network.partition("/")[0]
@@ -63,7 +64,7 @@ class DeferredMail(NamedTuple):
     waiting: FoundRecord | None = None
     """The greylist record of the mail, if it is still waiting."""
     has_other_pass: bool = False
-    """True if mail with this envelope has since passed from another client. That may have been its retry."""
+    """True if mail with the same envelope later passed from another client, and so may have been this mail's retry."""
     is_fully_logged: bool = True
     """True if the logs of all hosts reach back to the mail's last deferral."""
 
@@ -110,9 +111,10 @@ class History:
                 yield mail._replace(passed=next_pass)
 
     def _linked_retry(self, deferral: MailLogEntry, passed_records: list[FoundRecord]) -> float:
-        """Return the time of a passed retry that only the records link to `deferral`, as with SPF, or else infinity.
+        """Return the time at which a retry of `deferral` passed, or infinity if no retry can be linked to it.
 
-        The record of such a retry inherits the time of the first attempt.
+        This finds retries that only the greylist records connect to the deferral, for example through SPF. The record
+        of such a retry inherits the time of the first attempt.
         """
         firsts = {found.record.first for found in passed_records if found.has_client(deferral.client)}
         linked = [found for found in passed_records if found.record.first in firsts]
@@ -144,7 +146,10 @@ def _deferrals_by_wait(entries: list[MailLogEntry]) -> dict[MailWait, list[MailL
 
 
 def _ends_wait(passed: FoundRecord, deferral: MailLogEntry, waiting: FoundRecord | None, *, is_logged: bool) -> bool:
-    """Return whether the `passed` record shows that a deferred mail no longer waits. `waiting` is the mail's record."""
+    """Return whether the record `passed` shows that the mail of `deferral` is no longer waiting.
+
+    `waiting` is the mail's own record, if any. `is_logged` is whether the logs contain the last attempt of `passed`.
+    """
     record = passed.record
     first = record.first / 1000
     if record.last / 1000 < deferral.time - _CLOCK_MARGIN_SECONDS:

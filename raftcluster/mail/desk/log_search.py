@@ -18,7 +18,7 @@ from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, parse, seq
 DESK_LOG_SECONDS: Final = 0.4
 """How long a member searches its mail log before it answers."""
 DESK_LOG_SHARE: Final = 0.5
-"""Maximum share of a core for all log searches combined. Searching a full log costs about half a second."""
+"""Maximum fraction of a CPU core for all log searches combined. Searching a full log costs about half a second."""
 DESK_LOG_BYTES: Final = 48_000
 """Total size of matching log lines at which a member stops searching and answers.
 
@@ -30,13 +30,13 @@ class LogStep(NamedTuple):
     """The result of one step of a mail log search."""
 
     entries: list[MailLogEntry] | None
-    """The entries, newest first. None from a member with release 0.5."""
+    """The matching entries, newest first. None if the member runs release 0.5, which sends only `keys`."""
     keys: list[bytes]
-    """The keys of the entries' records. Release 0.5 sends and understands only these."""
+    """The greylist record keys of the matching entries. Release 0.5 sends and understands only this form of result."""
     since: float
-    """The time back to which the log has been read, or 0 if it was read back to the first entry ever written."""
+    """The earliest time that the search has covered, or 0 if it reached the first entry ever written."""
     next: LogPosition | None
-    """The position before which the search continues. None when it is finished."""
+    """The position from which the search continues backward, or None if it is finished."""
 
 
 class LogSearch:

@@ -32,12 +32,12 @@ DESK_SEARCHES: Final = 16
 DESK_ENTRIES: Final = 10_000
 """Maximum number of log entries that a search keeps. The same limit applies to records of mail that has passed."""
 DESK_LATE_ROUNDS: Final = 2
-"""Number of consecutive late answers after which a search continues without a member's log."""
+"""Number of consecutive timeouts after which a search continues without a member's log."""
 
 _ID_BYTES: Final = 8
 _CURSOR: Final = Struct(f">{KEY_BYTES}s{_ID_BYTES}sB")
 _TABLE_START: Final = (256).to_bytes(KEY_BYTES)
-"""A key below every hash. Release 0.5 would interpret a smaller number as a position in the logs."""
+"""The key at which the table scan starts, below every hash. Release 0.5 would read a smaller one as a log position."""
 
 
 class SearchCursor(NamedTuple):
@@ -49,7 +49,7 @@ class SearchCursor(NamedTuple):
     key: bytes
     search_id: bytes
     answers: int
-    """The number of answers that the page has received, modulo 256."""
+    """The number of responses that the web page has received, modulo 256. Used to detect a lost response."""
 
     @classmethod
     def parse(cls, text: str) -> SearchCursor:
@@ -75,7 +75,7 @@ class MailSearch:
     def __init__(self, words: AddressSearch, recent: RecentMail, waiting: WaitingMail) -> None:
         self.words = words
         self.answers = 0
-        """The answer count in the last cursor that this node issued."""
+        """The value of `SearchCursor.answers` in the last cursor that this node issued for the search."""
         self.without_log = set[str]()
         """The names of the members whose logs could not be read."""
         self.is_cut_short = False
@@ -123,7 +123,10 @@ class MailSearch:
         return self._changed_rows(envelopes)
 
     def _ask_members(self) -> list[bytes]:
-        """Collect the members' entries, and return the keys that members with release 0.5 send instead."""
+        """Fetch the next entries from each unfinished log, and add them to the pending entries.
+
+        Returns the record keys from members running release 0.5, which send keys instead of entries.
+        """
         steps = self._recent.ask_all(self.words, self._stops)
         keys = []
         for name in list(self._stops):
@@ -157,7 +160,7 @@ class MailSearch:
 
 
 class UnfinishedSearches:
-    """Thread-safe cache of searches between their requests."""
+    """Thread-safe cache that keeps the state of unfinished searches between requests."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

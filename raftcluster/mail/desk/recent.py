@@ -24,7 +24,7 @@ from raftcluster.transport.stream import Stream
 
 STREAM: Final = "desk"
 DESK_MEMBER_SECONDS: Final = 1.5
-"""How long a round waits for the members on a LAN. A late member gets the same request again in the next round."""
+"""How long to wait for the members' log searches on a LAN. A member that times out is asked again in the next round."""
 
 
 class RecentMail:
@@ -57,7 +57,7 @@ class RecentMail:
     def ask_all(self, search: AddressSearch, stops: dict[str, LogPosition]) -> dict[str, LogStep | None]:
         """Query the members named in `stops` concurrently, and return their results by name.
 
-        The result is None for a member that cannot search. A late member is omitted.
+        The result is None for a member that cannot search its log. Members that time out are omitted.
         """
         stops = stops.copy()  # A late request may still read this after the caller has changed the original.
         ids = {name: member for name, member in self.members().items() if name in stops}

@@ -45,14 +45,14 @@ _MAY_WAIT: Final = "If the administrator has a rule for that server, the mail st
 
 
 class WaitingMail:
-    """The greylist as the help desk sees it."""
+    """The help desk's view of the greylist: formats deferred mail as result rows, and lets it through on request."""
 
     def __init__(self, greylist: Greylist) -> None:
         self._greylist = greylist
         self._states = greylist._wait_states  # noqa: SLF001 - It is no part of the public API.
 
     def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
-        """Return the record for each key, or None if the key has no unexpired record of a mail."""
+        """Look up greylist records by key. A key maps to None unless it has an unexpired record of an actual mail."""
         found: dict[bytes, FoundRecord | None] = dict.fromkeys(keys)
         for start in range(0, len(keys), _READ_KEYS):
             for key, (record, has_passed) in self._states.find(keys[start : start + _READ_KEYS]).items():
@@ -146,9 +146,9 @@ class WaitingMail:
         raise Declined("This mail is no longer waiting. Search again.")
 
     def _is_listed(self, triplet: Triplet) -> bool:
-        """Return True if a list entry enforces the wait for any client in the triplet's network.
+        """Return True if a list entry forces greylisting for any client in the triplet's network.
 
-        A record stores only the network, not the client's address.
+        The whole network is checked, because a record does not store the client's address.
         """
         client = printable(triplet.network).partition("/")[0]
         with suppress(Rejected):  # One imported record with another kind of network must not abort a search.
@@ -158,7 +158,10 @@ class WaitingMail:
         return False
 
     def _allow(self, triplet: Triplet, author: str, reason: str) -> bool:
-        """Add or renew the desk's list entry for the sender. Return False if someone else's entry already exists."""
+        """Add or renew the help desk's allowlist entry for the sender.
+
+        Returns False if someone else's entry for the sender already exists.
+        """
         lists = self._greylist.lists
         pattern = _sender_pattern(triplet.sender)
         earlier = [entry for entry in lists.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern]

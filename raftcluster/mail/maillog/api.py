@@ -71,7 +71,7 @@ class MailLog:
         self._configure()
 
     def decided(self, asked: Mail, verdict: Verdict, source: str) -> None:
-        """Log the greylist's verdict on the mail `asked` without blocking. `source` names the caller."""
+        """Log the greylist's verdict on one mail without blocking. `source` names the caller, such as `policy`."""
         if (writer := self._writer) is not None:
             writer.put((time.time(), source, asked, verdict))
 
@@ -208,7 +208,10 @@ class MailLog:
         return {"maillog": trouble} if trouble else {}
 
     def durable(self) -> int:
-        """Return the highest entry number that is on disk, and may therefore leave the node. See `writer`."""
+        """Return the highest entry number that is synced to disk.
+
+        Only entries up to this number may leave the node. The module `writer` explains why.
+        """
         if (writer := self._writer) is not None:
             return writer.durable
         try:

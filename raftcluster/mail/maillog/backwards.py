@@ -17,7 +17,7 @@ class LogPosition(NamedTuple):
     """A position between two lines of the log. It stays valid while the log grows and old files are deleted."""
 
     file: int
-    """The number of the file's first entry."""
+    """The log file, identified by the number of its first entry."""
     offset: int
 
 
@@ -40,7 +40,7 @@ def blocks_before(folder: Path, stop: LogPosition) -> Iterator[tuple[LogPosition
 
 
 def _block_before(file: BinaryIO, end: int) -> tuple[int, bytes]:
-    """Return the offset and the bytes of the last whole lines before `end`."""
+    """Read a block of complete lines that ends at or before the offset `end`, and return (start offset, block)."""
     begin = max(0, end - _BLOCK_BYTES)
     block = os.pread(file.fileno(), end - begin, begin)
     # The first line may be partial, so leave it to the next block. If it exceeds the line limit, it is damaged.

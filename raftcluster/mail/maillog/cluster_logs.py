@@ -1,4 +1,4 @@
-"""Reading the mail logs of all members as one."""
+"""Merged read access to the mail logs of all members."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftcluster.transport.stream import Stream
 FOLDER: Final = "maillog"
 """The folder of the mail log in the data directory."""
 STREAM: Final = "logs"
-"""The kind of stream on which a member reads this node's log."""
+"""The stream kind that other members use to read this node's mail log."""
 POLL_SECONDS: Final = 0.2
 
 
@@ -53,7 +53,7 @@ class ClusterLogs:
         return self._new_sources(set())
 
     def _new_sources(self, known_ids: set[str]) -> dict[str, Source]:
-        """Return the logs of the members that are not in `known_ids`, and add their ids to that set."""
+        """Return log sources, by name, for the members that are not in `known_ids`, and add their ids to that set."""
         sources: dict[str, Source] = {}
         for member in self._members.list():
             if member.node_id in known_ids:

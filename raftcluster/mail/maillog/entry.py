@@ -22,7 +22,7 @@ from raftcluster.mail.text import MAILLOG_TEXT, cut
 GREYLISTING: Final = "greylisting"
 """Category of the greylist's decisions. The next four constants are its actions."""
 VERIFIED: Final = "Verified"
-"""Action for mail that passed because its triplet has completed the delay, or its client has earned a pass."""
+"""Action for mail that passed because its triplet has completed the delay, or its client is auto-allowed."""
 REJECTED: Final = "Rejected"
 """Action for a first attempt, which is deferred."""
 NOT_VERIFIED: Final = "Rejected (not verified)"
@@ -33,7 +33,7 @@ PASSED: Final = "Passed"
 LOG: Final = "log"
 """Category of entries about the log itself. Its only action is `DROPPED`."""
 DROPPED: Final = "Dropped"
-"""Action of an entry that reports that entries before it are missing."""
+"""Action of a placeholder entry that reports a gap: some preceding entries were lost."""
 
 
 class MailLogEntry(NamedTuple):
@@ -52,7 +52,7 @@ class MailLogEntry(NamedTuple):
     recipient: str = ""
     """The address in RCPT TO."""
     seconds_left: int = 0
-    """Seconds until the mail passes."""
+    """Seconds until the greylisting delay ends."""
     reason: str = ""
     """The reason for the action, such as `new` or `known`. With `Held`, it is the id of the held message."""
     category: str = GREYLISTING
@@ -64,9 +64,9 @@ class MailLogEntry(NamedTuple):
     instance: str = ""
     """Postfix's id for the SMTP transaction."""
     message_id: str = ""
-    """The Message-ID. Greylisting entries lack it, because Postfix asks before the message arrives."""
+    """The Message-ID. Empty in greylisting entries, because greylisting happens before the message is received."""
     subject: str = ""
-    """The message's subject. Greylisting entries lack it, because Postfix asks before the message arrives."""
+    """The subject. Empty in greylisting entries, because greylisting happens before the message is received."""
     degraded: bool = False
     """True if the cluster did not decide in time."""
     lost: int = 0
@@ -109,7 +109,7 @@ _JSON_SPACE: Final = b" \t\r\n"
 _decode_json: Final = json.JSONDecoder().raw_decode
 """Faster than `json.loads`, which spends a third of its time guessing the encoding and skipping whitespace."""
 _DEFAULTS: Final = MailLogEntry._field_defaults | dict.fromkeys(("sequence", "time", "action"))
-"""Values of the fields that a line omits. The three required fields get None, which fails the type check."""
+"""Defaults for fields that are missing from a line. The three required fields get None, which fails validation."""
 _in_order: Final = itemgetter(*MailLogEntry._fields)
 _VALID_TYPES: Final = [tuple(map(type, MailLogEntry(time, action=""))) for time in (0.0, 0)]
 """The valid types of an entry's values, in field order. The time may be an integer."""
@@ -153,7 +153,7 @@ def _decision_line(
 
 
 def action_of(verdict: Verdict) -> str:
-    """Return the entry's action for a verdict."""
+    """Return the mail log action that corresponds to a greylist verdict."""
     if verdict.action == DEFER:
         return NOT_VERIFIED if verdict.reason == "early" else REJECTED
     return VERIFIED if verdict.reason in ("known", "waited", "client") else PASSED

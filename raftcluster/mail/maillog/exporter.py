@@ -51,15 +51,16 @@ LOOK_SECONDS: Final = 1.0
 SAVE_SECONDS: Final = 5.0
 """Interval at which the position is saved."""
 STEADY_SECONDS: Final = 5.0
-"""How long a connection must last to count as working. Some receivers refuse it only after the handshake."""
+"""How long a connection must stay up to count as working, since some receivers close it right after the handshake."""
 ALARM_SECONDS: Final = 60.0
 """How long the destination may be down or busy, for example during a restart, before an alarm is raised."""
 _BACKLOG_SHARE: Final = 1 / 2
-"""Share of the time that the export of a backlog may take."""
+"""Maximum fraction of time to spend sending while there is a backlog."""
 _LONGEST_REST_SECONDS: Final = 0.15
 """Maximum pause after sending a group of entries during a backlog.
 
-A group that would earn a longer pause spent most of its time waiting for the receiver, which costs the node nothing.
+A group that is slow enough to exceed this limit spent most of its time waiting for the receiver, which costs the node
+nothing.
 """
 
 
@@ -210,7 +211,10 @@ class Exporter(Background):
             target.close()
 
     def _resume(self) -> None:
-        """Load the saved position, the first time only. Raises `OSError` rather than risk skipping entries."""
+        """Load the saved export position, unless it is already loaded.
+
+        Raises `OSError` if the file cannot be read, rather than risk skipping entries.
+        """
         if not self._resumed:
             self._saved = files.exported(self._folder)
             if self._saved is not None:
@@ -293,7 +297,7 @@ class Exporter(Background):
         self._state, self._since = state, time.monotonic()
 
     def _save(self) -> None:
-        """Make the position durable. Raises `OSError`."""
+        """Save the export position to disk, if it has changed. Raises `OSError` on failure."""
         self._next_save = time.monotonic() + SAVE_SECONDS
         if self._position == self._saved:
             return

@@ -40,7 +40,7 @@ def _write_once(extension: MailLogExtension, **entry: Any) -> None:
 
 
 class MailLogExtension(Extension):
-    """The extension that provides this node's `maillog`, and the `cluster_logs` of all members, once it is open."""
+    """The mail log extension. Once open, it provides this node's log as `maillog`, and all logs as `cluster_logs`."""
 
     name = "maillog"
     calls = (replace(remote.WRITE, run=_write_once), remote.COUNT_DROPPED, *remote_reading.CALLS)

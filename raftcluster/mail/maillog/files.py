@@ -29,7 +29,7 @@ from raftcluster.storage.directory import sync_directory
 MAILLOG_LINE_BYTES: Final = 128 * KIB
 """Maximum length of a log line: enough for eight full-length values in which every character is escaped."""
 MAILLOG_SCAN_BYTES: Final = 4 * MIB
-"""Maximum number of bytes scanned for one page. It matters when most entries are older than the reader asked for."""
+"""Maximum number of bytes scanned for one page. Bounds the work when most entries are too old to be returned."""
 
 assert 8 * 12 * MAILLOG_TEXT < MAILLOG_LINE_BYTES, "A line holds eight values with 12 bytes for each character."
 assert limits.MAILLOG_PAGE_BYTES + MAILLOG_LINE_BYTES < core_limits.FRAME_BYTES, "A page fits a frame."
@@ -78,9 +78,10 @@ def page(
     limit_bytes: int = limits.MAILLOG_PAGE_BYTES,
     upto: int | None = None,
 ) -> LogPage:
-    """Return a page of the lines after number `after`, up to number `upto`, that are not older than `since`.
+    """Return the next page of log lines after the entry number `after`.
 
-    Safe to call while a node is writing. Raises `OSError` if the files cannot be read.
+    Entries older than `since` or numbered above `upto` are omitted. Safe to call while a node is writing. Raises
+    `OSError` if the files cannot be read.
     """
     found = files(folder)
     oldest = found[0].first if found else 0
@@ -153,7 +154,7 @@ class Appender:
         self._needs_new_file = False
 
     def append(self, entries: Sequence[MailLogEntry | Decision], missing: int = 0) -> None:
-        """Append the entries with the next numbers, after skipping `missing` numbers. `sync` makes them durable."""
+        """Append `entries` after a gap of `missing` sequence numbers. They are not durable until `sync` is called."""
         if (
             self._descriptor is None
             or self._size >= self.settings.file_bytes
@@ -292,7 +293,7 @@ def _last_written(folder: Path) -> int:
 
 
 def _locate(descriptor: int, after: int) -> int:
-    """Return an offset at most a few blocks before the first line with a greater number than `after`."""
+    """Binary-search a log file for the first entry after number `after`. Return an offset at or shortly before it."""
     low, high = 0, os.fstat(descriptor).st_size
     while high - low > _BLOCK_BYTES:
         middle = (low + high) // 2

@@ -256,7 +256,7 @@ def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
 
 @lru_cache(maxsize=_KEPT_PARTS)
 def _recurring_pairs(device: Device, category: str, action: str, source: str, limit: int) -> tuple[str, str, str, str]:
-    """Return the CEF pairs that many entries share, as one string for each of their four places in the extension."""
+    """Return the CEF key=value pairs that many entries share, as four strings for `_extension` to insert."""
 
     def pair(key: str, text: str, length: int = limit) -> str:
         return text and f" {key}={_value(text, length)}"

@@ -1,4 +1,4 @@
-"""The limits of the mail log that several modules use. Times are in seconds and sizes in bytes."""
+"""Mail log limits shared by several modules. Times are in seconds and sizes in bytes."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ from raftcluster.mail.maillog.files import LogPage
 from raftcluster.transport.ports import MessageStream
 
 MAILLOG_IDLE_SECONDS: Final = 900.0
-"""Idle timeout for a member that reads this node's mail log. It is long because a person may be using a pager."""
+"""Idle timeout for a stream on which a member reads this node's log. Long, because a person may be using a pager."""
 
 
 FROM_THE_END: Final = -1
@@ -39,7 +39,7 @@ FROM_THE_END: Final = -1
 WAIT_SECONDS: Final = 5.0
 """Maximum time that a node waits for new entries before it answers."""
 ANSWER_SECONDS: Final = 10.0
-"""Timeout for a member's answer, in addition to the time that it was asked to wait."""
+"""Timeout for a member's response, on top of the time that the request allows it to wait for new entries."""
 RETRY_SECONDS: Final = 1.0
 HOLD_SECONDS: Final = 0.5
 PAGES: Final = 2
@@ -65,7 +65,7 @@ class Notice(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """Entries in order, and the notices since the last batch."""
+    """A batch of mail log entries in order, with any notices about node availability since the previous batch."""
 
     entries: list[Logged]
     notices: list[Notice]
@@ -94,7 +94,7 @@ class LineBatch(NamedTuple):
 
 
 _Line = tuple[float, bytes]
-"""A time, and a line as in `LineBatch`."""
+"""A (timestamp, line) pair. The line has the format of `LineBatch.lines`."""
 _time: Final = itemgetter(0)
 
 Batches = Iterable[Batch | Mapping[str, Value]]

@@ -14,7 +14,7 @@ CALLS: Final = CallTable()
 
 
 class RemoteMailLog(ApiPart):
-    """`Node.maillog` in another process, for logging the decisions of that process's own protections."""
+    """Remote version of `Node.maillog`, with which another process logs the decisions of its own mail filters."""
 
     def write(self, /, category: str, action: str, **about: str | bytes) -> None:
         """Log the decision of a protection, such as a virus scanner. `MailLog.write` describes the arguments."""
@@ -28,7 +28,7 @@ class RemoteMailLog(ApiPart):
 
 
 def _count_dropped(extension: Any, *, counts: Value, since: float) -> None:
-    """Count the entries that a worker has dropped, as its `WorkerBacklog` reports them."""
+    """Handle a report from a worker's `WorkerBacklog` of how many mail log entries it dropped."""
     extension.count_dropped(counts)
 
 

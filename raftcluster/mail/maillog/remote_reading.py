@@ -35,7 +35,7 @@ def _parsed_batches(extension: Any, *, since: float | None = None, follow: bool 
 
 _LINES: Final = CALLS.add(Call("logs.lines", run=_LineBatches, workers=False, right="change", is_stream=True))
 _PARSED: Final = CALLS.add(Call("logs", run=_parsed_batches, workers=False, right="change", is_stream=True))
-"""The call that older clients make, and the only one that older nodes support."""
+"""The legacy call, in which the node parses the lines. Older clients use it, and older nodes support no other."""
 
 
 class LogCursor(RemoteCursor):

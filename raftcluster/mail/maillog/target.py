@@ -22,7 +22,7 @@ from raftcluster.transport.sockets import Socket
 DIAL_SECONDS: Final = 10.0
 FINISH_SECONDS: Final = 2.0
 PROBE_SECONDS: Final = 0.2
-"""Time allowed for a host to report a closed UDP port, and the delay before retrying a busy log daemon."""
+"""How long to wait for a host to report a closed UDP port. Also the delay before retrying a busy log daemon."""
 DATAGRAM_PAUSE_SECONDS: Final = 0.002
 """Pause after each group of datagrams during a backlog, because a slow receiver drops them silently."""
 
@@ -46,7 +46,7 @@ class ExportTarget(ABC):
 
     @abstractmethod
     def ended(self) -> str | None:
-        """Return the reason why the connection has ended, or None."""
+        """Return the reason why the connection was closed, or None if it is still open."""
 
     def pending(self) -> int:
         """Return the number of sent bytes that the receiver's host has not acknowledged yet."""
@@ -143,9 +143,9 @@ class LocalReceiver(ExportTarget):
 
 
 def connect(settings: MailLogSettings, device: Device, on_socket: Callable[[Socket], None]) -> ExportTarget:
-    """Connect to the receiver in the setting `export`. Raises `OSError`.
+    """Connect to the receiver that the `export` setting specifies. Raises `OSError` on failure.
 
-    `on_socket` is given the socket before it connects.
+    `on_socket` is called with the socket before it connects.
     """
     protocol, address = parse_receiver(settings.export)
     as_postgrey = settings.export_format == "postgrey"

@@ -1,8 +1,8 @@
-"""Groups the attempts in the mail log into the waits of individual deferred mails. This module is pure.
+"""Groups the delivery attempts in the mail log by the deferred mail that they belong to. This module is pure.
 
-The log has no message id, because Postfix asks before the message arrives. The triplet is no substitute: the longest
-waits are those of mail whose retries the greylist did not recognize. An attempt therefore continues a wait with the
-same sender and recipient if
+The attempts of one mail form a "wait". The log has no message id, because Postfix queries the greylist before it
+receives the message. The triplet is no substitute: the longest waits are those of mail whose retries the greylist did
+not recognize. An attempt therefore continues a wait with the same sender and recipient if
 
 1. it comes from a network or pool that has tried before; or
 2. the greylist treated it as a retry; or
@@ -45,7 +45,7 @@ SILENCE_SECONDS: Final = 48 * 3_600
 
 @dataclass(slots=True, eq=False)
 class MailWait:
-    """A deferred mail to one recipient."""
+    """The delivery attempts of one deferred mail to one recipient."""
 
     node: str
     began: float
@@ -89,7 +89,7 @@ class MailWait:
 
 
 class OpenWaits:
-    """The deferred mails that have not passed yet. Feed it the greylist's entries in chronological order."""
+    """Tracks the deferred mails that have not passed yet. Log entries must be added in chronological order."""
 
     def __init__(self) -> None:
         self._by_envelope: dict[int, list[MailWait]] = {}
@@ -155,7 +155,7 @@ def _continued(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: l
 
 
 def envelope_of(entry: MailLogEntry) -> tuple[bytes, bytes]:
-    """Return the sender and the recipient in the form that all attempts of a mail share."""
+    """Return the entry's sender and recipient, normalized so that they are equal for all attempts of the same mail."""
     try:
         return plain_address(normal_sender(entry.sender)), to_ascii_address(normal_recipient(entry.recipient))
     except Rejected:

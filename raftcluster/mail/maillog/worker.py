@@ -23,7 +23,7 @@ from raftcluster.mail.maillog.remote import COUNT_DROPPED, WRITE, RemoteMailLog
 WRITE_SHARE: Final = 0.25
 """Timeout for the node's answer to a write, as a fraction of the default call deadline."""
 WRITE_PATIENCE_SECONDS: Final = 0.1
-"""How long a write waits for a node that is down."""
+"""How long a write waits for the node to come back if it is down."""
 
 _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 

@@ -103,7 +103,7 @@ class MailLogWriter(Background):
 
     @property
     def trouble(self) -> str:
-        """Why nothing is being written, or a warning about earlier losses. Empty if there is no problem."""
+        """The current write error, or else a warning about possibly lost entries. Empty if there is no problem."""
         if self._write_error or not self.unsure:
             return self._write_error
         return f"{self.unsure} entries may be lost: the disk has failed, {self._sync_error}"

@@ -24,12 +24,12 @@ from raftcluster.mail.maillog.waits import SILENCE_SECONDS, MailWait, OpenWaits,
 from raftcluster.mail.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
 
 REPORT_CLIENTS: Final = 30_000
-"""Maximum number of clients tracked for the ranking of clients whose deferred mail never came back."""
+"""Maximum number of clients tracked for the ranking of clients that never retried their deferred mail."""
 
 
 WAIT_BOUNDS: Final = (60, 300, 600, 1_800, 3_600, 14_400)
 HOURLY_SECONDS: Final = 3 * 86_400
-"""The longest period that is also broken down by hour."""
+"""Maximum length of a report period that gets an hourly breakdown."""
 _QUARTER: Final = 900  # In every time zone, hours start at a multiple of this.
 
 
@@ -216,7 +216,10 @@ class _Figures:
         }
 
     def _series(self, since: float, form: str) -> list[tuple[str, Counts]]:
-        """Return a row per day or hour. Within the period's last year, days or hours without mail get a row too."""
+        """Return (label, counts) for each day or hour, depending on the `strftime` format `form`.
+
+        Days or hours without mail are included too, but only for the last year of the period.
+        """
         rows = defaultdict[str, _Tally](_Tally)
         if self._tallies:
             hours = range(int(max(since, self._until - 366 * 86_400)), int(self._until), 3_600)

@@ -38,7 +38,7 @@ class NodeRow(Counts):
 
 
 class WaitsRow(TypedDict):
-    """One bucket of the wait histogram: mail delayed from the previous row's bound up to `below` seconds."""
+    """One bucket of the delay histogram: the number of mails delayed between the previous bound and `below` seconds."""
 
     below: int | None
     mails: int
@@ -69,7 +69,7 @@ class DelayedRow(MailRow):
 
 
 class StoppedRow(MailRow):
-    """A client whose deferred mail never came back. The address fields describe its latest such mail."""
+    """A client that never retried its deferred mail. The address fields describe its latest such mail."""
 
     origin: str
     mails: int

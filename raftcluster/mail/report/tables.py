@@ -92,7 +92,7 @@ def report_tables(report: GreylistReport) -> WordedReport:
 
 
 def duration(seconds: int | None) -> str:
-    """Format a duration in its two largest units."""
+    """Format a duration using its two largest units, such as "2 h 5 min". None becomes "-"."""
     if seconds is None:
         return "-"
     for large, name, small, part in ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s")):
