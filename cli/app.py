@@ -55,13 +55,13 @@ def load_app(app: str | None, *keys: str) -> dict[str, Any]:
         Rejected: The module cannot be imported, or has nothing usable under that name.
     """
     if app is None:
-        return _load_app_of_service(keys)
+        return _load_service_app(keys)
     place, _, name = app.strip().rpartition(":")
     if not place or not name.isidentifier():
         remedy = "write it with a colon and without a call, as in shop.cluster:app or ./limits.py:Limits"
         raise Rejected(f"--app {app!r} is not MODULE:NAME", subject="app", remedy=remedy)
     named = _attribute(import_app_module(place), name)
-    arguments = _checked(app, named) if isinstance(named, Mapping) else _split_by_kind(app, named)
+    arguments = _validate_app_dict(app, named) if isinstance(named, Mapping) else _split_by_kind(app, named)
     return {key: value for key, value in arguments.items() if key in (keys or KEYS)}
 
 
@@ -75,7 +75,7 @@ def as_typed(app: str | None) -> str:
     return "" if app is None else f" --app {shlex.quote(app)}"
 
 
-def _load_app_of_service(keys: tuple[str, ...]) -> dict[str, Any]:
+def _load_service_app(keys: tuple[str, ...]) -> dict[str, Any]:
     from raftcluster.lifecycle.service_file import service_setting  # Most commands start faster without it.
 
     app = service_setting(data_directory(), "app")
@@ -97,15 +97,15 @@ def _attribute(module: ModuleType, name: str) -> object:
         return getattr(module, name)
     public = {key: value for key, value in vars(module).items() if not key.startswith("_")}
     classes = {key: value for key, value in public.items() if inspect.isclass(value)}
-    own_parts = [key for key, kind in classes.items() if kind.__module__ == module.__name__ and _is_part(kind)]
-    meant = difflib.get_close_matches(name, public, 1) or own_parts
+    own_classes = [key for key, kind in classes.items() if kind.__module__ == module.__name__ and _is_loadable(kind)]
+    meant = difflib.get_close_matches(name, public, 1) or own_classes
     remedy = f"is {' or '.join(meant)} meant?" if meant else f"at the top level of the module, {_FORMS}"
     # Name the file, because an installed module may have shadowed the user's module of the same name.
     origin = getattr(module, "__file__", None) or "no file"
     raise Rejected(f"--app: the module {module.__name__} ({origin}) has no {name}", subject="app", remedy=remedy)
 
 
-def _checked(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]:
+def _validate_app_dict(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]:
     """Validate the structure of an application's dict. The library validates its state machines and extensions."""
     for key in arguments:
         if key not in KEYS:
@@ -127,9 +127,9 @@ def _split_by_kind(app: str, named: object) -> dict[str, Any]:
     extensions = []
     parts = named if isinstance(named, list | tuple) else [named]
     for part in parts:
-        if not _is_part(part):
-            raise _unusable(app, part)
-        instance = _instance(app, part) if inspect.isclass(part) else part
+        if not _is_loadable(part):
+            raise _unusable_error(app, part)
+        instance = _instantiate(app, part) if inspect.isclass(part) else part
         if _is_extension(instance):
             extensions.append(instance)
         else:
@@ -137,7 +137,7 @@ def _split_by_kind(app: str, named: object) -> dict[str, Any]:
     return {"machines": machines, "extensions": extensions}
 
 
-def _is_part(found: object) -> bool:
+def _is_loadable(found: object) -> bool:
     """Return whether `found` is a state machine or an extension (class or instance), or a `Migration`."""
     is_machine = hasattr(found, "apply") if inspect.isclass(found) else all(hasattr(found, each) for each in REQUIRED)
     return is_machine or isinstance(found, Migration) or _is_extension(found)
@@ -149,7 +149,7 @@ def _is_extension(found: object) -> bool:
     return issubclass(found if inspect.isclass(found) else type(found), Extension)
 
 
-def _instance(app: str, kind: type) -> object:
+def _instantiate(app: str, kind: type) -> object:
     try:
         return kind()
     except Exception as error:
@@ -157,7 +157,7 @@ def _instance(app: str, kind: type) -> object:
         raise Rejected(text, subject="app", remedy="make the instance in the module, and name that") from error
 
 
-def _unusable(app: str, found: object) -> Rejected:
+def _unusable_error(app: str, found: object) -> Rejected:
     if inspect.isfunction(found):
         remedy = f"--app calls no function: write `app = {found.__name__}()` in the module, and name that"
         return Rejected(f"--app {app} names the function {found.__name__}", subject="app", remedy=remedy)

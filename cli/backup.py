@@ -76,7 +76,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     if str(file) != "-":
         found = control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
         output.result(found, _show_summary)
-        _warn_of_mail_left_out(found)
+        _warn_about_omitted_mail(found)
         return
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup to standard output needs a pipe or a file there, and no --json")
@@ -90,17 +90,17 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
             f"standard output: {error.strerror}", remedy="the backup is cut; try again"
         ) from error
     if not with_mail:
-        _warn_of_held_mail("`backup --with-mail`")
+        _warn_about_held_mail("`backup --with-mail`")
 
 
-def _warn_of_held_mail(remedy: str) -> None:
+def _warn_about_held_mail(remedy: str) -> None:
     """Warn that the backup omits held mail, if the node holds any. `remedy` is the command that would include it."""
     with suppress(raftcluster.RaftclusterError):  # A cluster without mail has no quarantine.
         if count := control().quarantine.usage()["messages"]:
             progress(_without_mail(count, remedy))
 
 
-def _warn_of_mail_left_out(found: dict[str, Any]) -> None:
+def _warn_about_omitted_mail(found: dict[str, Any]) -> None:
     """Warn if a backup omits held messages by design. `found` is the backup's summary.
 
     A backup without mail omits all held messages, and one with mail omits those that the application stores itself.
@@ -127,7 +127,7 @@ def _describe_missing(summary: raftcluster.backup.Summary) -> str:
 
 
 @contextmanager
-def _stored(file: Path) -> Iterator[Path]:
+def _backup_path(file: Path) -> Iterator[Path]:
     """Yield the path of the backup `file`.
 
     For `-`, standard input is first copied to a temporary file, because a backup is verified before it is used.
@@ -152,11 +152,11 @@ def verify(file: Path) -> None:
 
     The exit code is 19 if the file was written with --with-mail but is missing some held messages.
     """
-    with _stored(file) as stored:
+    with _backup_path(file) as stored:
         summary = raftcluster.backup.verify(stored)
     found = {**asdict(summary), "path": str(file)}
     output.result(found, _show_summary)
-    _warn_of_mail_left_out(found)
+    _warn_about_omitted_mail(found)
     if missing := _describe_missing(summary):
         fail(raftcluster.BackupIncomplete(f"{file} can be restored, but {missing}", remedy="--json names more"))
 
@@ -189,7 +189,7 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
         found = dict(control().backups.schedule(**{name: found[name] for name in given if name in found} | changes))
     output.result(found, _show_schedule if found else "this node writes no backups by schedule")
     if found and not found.get("with_mail"):
-        _warn_of_held_mail("`backup schedule --with-mail`")
+        _warn_about_held_mail("`backup schedule --with-mail`")
 
 
 def _show_schedule(found: dict[str, Any]) -> None:
@@ -227,7 +227,7 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
     program = load_app(app)
     if click.get_current_context().get_parameter_source("node_name") is ParameterSource.DEFAULT:
         new["node"] = None
-    with _stored(file) as stored:
+    with _backup_path(file) as stored:
         done = raftcluster.restore(
             data_directory(),
             stored,
@@ -244,7 +244,7 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
         "a backup has no settings of single hosts: "
         f"set the schedule of backups (`backup schedule`){keys} below local/ again"
     )
-    _warn_of_mail_left_out(asdict(done.backup))
+    _warn_about_omitted_mail(asdict(done.backup))
     if missing := _describe_missing(done.backup):
         progress(f"warning: the backup is incomplete: {missing}")
     if HELD_MESSAGES in done.backup.files:

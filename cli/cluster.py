@@ -37,7 +37,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import plain_name
 from raftcluster.status import CopyRow, MemberRow, NextStep, NodeStatus
 
-_ANSWER_MARGIN = 1.5
+_RESPONSE_MARGIN = 1.5
 
 realm_option = click.option(
     "--realm",
@@ -214,7 +214,7 @@ def status(watch: bool) -> None:
     start, or hangs.
     """
     # A stalled node reports the stall only after the call timeout, so allow extra time for that answer to arrive.
-    client = control(limits.CALL_SECONDS + _ANSWER_MARGIN)
+    client = control(limits.CALL_SECONDS + _RESPONSE_MARGIN)
     try:
         with explaining_errors():
             found = client.status()
@@ -256,8 +256,8 @@ def _alarm_texts(status: NodeStatus) -> dict[str, str]:
     codes = {each.code for each in alarms}
     new = {code: text for code, text in status["alarms"].items() if code not in codes}
     step = status.get("next_step")
-    has_competitor = step is not None and (bool(step["command"]) or step.get("code") not in (None, *codes))
-    return {each.title: each.text if has_competitor else str(each) for each in alarms} | new
+    has_other_advice = step is not None and (bool(step["command"]) or step.get("code") not in (None, *codes))
+    return {each.title: each.text if has_other_advice else str(each) for each in alarms} | new
 
 
 def _member_cells(row: MemberRow, is_arbiter: bool) -> dict[str, output.Cell]:

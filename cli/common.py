@@ -55,17 +55,17 @@ def control(timeout: float | None = None) -> Client:
     return Client(path) if timeout is None else Client(path, timeout=timeout)
 
 
-def _note_json(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
+def _store_json(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
     ctx.meta[output.JSON] = wanted
 
 
-def _note_if_needed(ctx: click.Context, _: click.Parameter, wanted: bool) -> bool:
+def _store_if_needed(ctx: click.Context, _: click.Parameter, wanted: bool) -> bool:
     ctx.meta[output.IF_NEEDED] = wanted
     return wanted
 
 
 json_option = click.option(
-    "--json", is_flag=True, expose_value=False, callback=_note_json, help="Print the result as JSON."
+    "--json", is_flag=True, expose_value=False, callback=_store_json, help="Print the result as JSON."
 )
 
 
@@ -233,7 +233,7 @@ reason_option = click.option("--reason", default="", help="Reason for the change
 if_needed_option = click.option(
     "--if-needed",
     is_flag=True,
-    callback=_note_if_needed,
+    callback=_store_if_needed,
     help='If the change has already been made, do nothing and succeed. With --json, "changed" is true or false.',
 )
 invitation_options = options(

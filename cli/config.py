@@ -71,10 +71,14 @@ def to_revision(moment: float) -> int:
 
 
 def _text(entry: Mapping[str, Any] | None) -> str:
-    return "(unset)" if entry is None or entry["deleted"] else output.one_line(_shown(entry["value"], entry["key"]))
+    return (
+        "(unset)"
+        if entry is None or entry["deleted"]
+        else output.one_line(_display_value(entry["value"], entry["key"]))
+    )
 
 
-def _shown(value: Any, key: str) -> Any:
+def _display_value(value: Any, key: str) -> Any:
     """Return a value for display. A shared file is shown by its size, since it is compressed and may be large."""
     return f"({len(value)} bytes: see `files get`)" if isinstance(value, bytes) and _FILE.match(key) else value
 
@@ -104,7 +108,7 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
         found = control().config.entry(key) if cluster else control().config.effective(key, node)
     if found is None:
         raise RaftclusterError(f"{key} is not set", subject=key)
-    value = _shown(found["value"], key)
+    value = _display_value(found["value"], key)
     text = value if isinstance(value, str) else output.one_line(value)
     # Without `color`, click strips escape sequences when writing to a file.
     output.result(found, lambda _: output.echo(text, nl=not (raw or text.endswith("\n")), color=True))
@@ -150,7 +154,7 @@ def set_(
     given = str(value) if file is None else _read(file, name, is_verbatim=text)
     parsed = given if text else _parse(given, name)
     if not text and value is not None:
-        parsed = _as_registered(key, value, parsed)
+        parsed = _to_registered_type(key, value, parsed)
     try:
         if if_needed and raftcluster.has_value(control(), key, parsed, node, is_local=is_local):
             output.no_change({"key": key}, f"{key} has that value")
@@ -170,7 +174,7 @@ def set_(
     output.change({"key": key, "revision": revision}, f"{key} set at revision {revision}")
 
 
-def _as_registered(key: str, text: str, parsed: Any) -> Any:
+def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
     """Convert a value to the type that the application registered for `key`.
 
     For example, `450` may become a string, and `off` may become False.
@@ -242,7 +246,7 @@ def history(key: str) -> None:
     show = output.records("revision", "time", "value", "author", "reason")
     output.result(
         control().config.history(key),
-        lambda found: show([{**each, "value": _shown(each["value"], key)} for each in found]),
+        lambda found: show([{**each, "value": _display_value(each["value"], key)} for each in found]),
     )
 
 

@@ -46,7 +46,9 @@ def destroy(
     member that is down deletes its data when it comes back and receives the tombstone from another host.
     """
     if tombstone is not None:
-        event_id = _bury(read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept"))
+        event_id = _apply_tombstone(
+            read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept")
+        )
         _wait_for_removal()
         output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")
         return
@@ -75,7 +77,7 @@ def destroy(
     output.result({"event_id": event_id, "missing": missing, "tombstone": path}, "\n".join(lines))
 
 
-def _bury(data: bytes) -> str:
+def _apply_tombstone(data: bytes) -> str:
     """Tear down this node using the tombstone in `data`. If the node is not running, work directly on its files."""
     try:
         return str(control().bury(data))

@@ -46,8 +46,8 @@ source_options = options(
 )
 
 
-def _complete_host(_ctx: click.Context, _param: click.Parameter, begun: str) -> list[CompletionItem]:
-    user, at, host = begun.rpartition("@")
+def _complete_host(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[CompletionItem]:
+    user, at, host = incomplete.rpartition("@")
     return [CompletionItem(f"{user}{at}{each}") for each in raftcluster.known_hosts() if each.startswith(host)]
 
 

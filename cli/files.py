@@ -18,9 +18,9 @@ from raftcluster.internal.arguments import plain_name, read_limited
 from raftcluster.internal.system.file_status import exists
 from raftcluster.mail.files import limits as files_limits
 
-_SHOWN_DOUBTS = 10
+_MAX_WARNINGS = 10
 """Maximum number of suspicious lines to warn about per change."""
-_MEANINGS = {
+_RESULT_NOTES = {
     "late": "it has not answered in time; see `raftcluster files list`",
     "down": "it catches up when it is back",
     "no folder": "it runs without --files",
@@ -209,10 +209,10 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
     given = {key: how[key] for key in ("node", "force", "reason")}
     change = dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
     doubts = remote.describe_doubts(name, text)
-    for doubt in doubts[:_SHOWN_DOUBTS]:
+    for doubt in doubts[:_MAX_WARNINGS]:
         output.echo(f"warning: {doubt}", err=True)
-    if len(doubts) > _SHOWN_DOUBTS:
-        output.echo(f"warning: {len(doubts) - _SHOWN_DOUBTS} more lines are doubtful", err=True)
+    if len(doubts) > _MAX_WARNINGS:
+        output.echo(f"warning: {len(doubts) - _MAX_WARNINGS} more lines are doubtful", err=True)
     return change
 
 
@@ -235,7 +235,7 @@ def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored")
                 f"{change['name']} {verb if change['changed'] else 'is unchanged'} at revision {change['revision']}"
             )
             rows = [
-                [each["node"], each["result"], each["problem"] or _MEANINGS.get(each["result"], "")]
+                [each["node"], each["result"], each["problem"] or _RESULT_NOTES.get(each["result"], "")]
                 for each in change["hosts"]
             ]
             output.table(("node", "result", "note"), rows)

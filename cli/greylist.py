@@ -39,16 +39,16 @@ from raftcluster.internal.throttling.duty_cycle import rest_after
 _MAIN_SWITCH = ("enabled", "enable", "disabled", "disable", "active", "greylisting")
 _EXEMPTION_SWITCHES = {"exempt_roles": "role addresses", "exempt_providers": "providers"}
 
-_LOOK_AT = 1_000_000
+_SCAN_LIMIT = 1_000_000
 """Maximum number of triplets that the node scans per call during `greylist list`.
 
 This keeps each call far below its timeout, and lets the scan stop soon after the command exits.
 """
 _EXPORT_LINES = 1_000
 """Number of lines that `export` writes per chunk."""
-_LIST_SHARE = 1 / 3
+_LIST_DUTY_CYCLE = 1 / 3
 """Duty cycle of `greylist list`. It fetches pages for this fraction of the time, leaving the rest for mail checks."""
-_LONGEST_REST_SECONDS = 0.15
+_MAX_PAUSE_SECONDS = 0.15
 """Maximum time that `list` pauses between two pages."""
 
 selection_options = options(
@@ -175,9 +175,9 @@ def list_(limit: int | None, **selection: Any) -> None:
         if after:
             report(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets are searched")  # Their keys are hashes.
         start = time.monotonic()
-        shown = control().greylist.records.show(after=after, look_at=_LOOK_AT, **selection)
+        shown = control().greylist.records.show(after=after, look_at=_SCAN_LIMIT, **selection)
         if shown["next"]:  # Throttle, so that few checks have to wait behind a page.
-            time.sleep(rest_after(time.monotonic() - start, _LIST_SHARE, _LONGEST_REST_SECONDS))
+            time.sleep(rest_after(time.monotonic() - start, _LIST_DUTY_CYCLE, _MAX_PAUSE_SECONDS))
         return shown
 
     found = pages(page, "records")

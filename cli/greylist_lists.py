@@ -98,7 +98,7 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
                 error.remedy = "use --replace, or remove it"
             raise
 
-    revision = _change_needed(add_all, needed) if if_needed else add_all(patterns)
+    revision = _change_if_needed(add_all, needed) if if_needed else add_all(patterns)
     if revision is None:
         output.no_change({}, "the entry exists")
         return
@@ -122,14 +122,14 @@ def remove(effect: str, kind: str, pattern: str, reason: str, if_needed: bool) -
         remove_one = partial(control().greylist.lists.remove, effect, kind, author=author(), reason=reason)
         return int(max(map(remove_one, chosen)))
 
-    revision = _change_needed(remove_all, needed) if if_needed else remove_all(patterns)
+    revision = _change_if_needed(remove_all, needed) if if_needed else remove_all(patterns)
     if revision is None:
         output.no_change({}, "there is no such entry")
         return
     output.change({"revision": revision}, f"removed; the lists are at revision {revision}")
 
 
-def _change_needed(change: Callable[[list[str]], int], needed: Callable[[], list[str]]) -> int | None:
+def _change_if_needed(change: Callable[[list[str]], int], needed: Callable[[], list[str]]) -> int | None:
     """Apply `change` to the patterns that `needed` returns, and return the new revision.
 
     Returns None if no pattern needs changing, possibly because another host made the same change first.
@@ -190,7 +190,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
         report = control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
         output.result(report, partial(_show_import, how["dry_run"]))
 
-    imported = {path: _stamp(path) for path in paths}
+    imported = {path: _file_signature(path) for path in paths}
     for path in paths:
         load(path)
     if watch:
@@ -228,7 +228,7 @@ def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
     while True:
         time.sleep(_WATCH_SECONDS)
         for path, before in seen.items():
-            seen[path] = stamp = _stamp(path)
+            seen[path] = stamp = _file_signature(path)
             if stamp != before or stamp == imported[path]:
                 continue
             try:
@@ -242,7 +242,7 @@ def _watch(imported: dict[Path, object], load: Callable[[Path], None]) -> None:
             imported[path], errors[path] = stamp, ""
 
 
-def _stamp(path: Path) -> object:
+def _file_signature(path: Path) -> object:
     try:
         status = path.stat()
     except OSError:

@@ -36,7 +36,7 @@ def artefact(folder: Path) -> None:
     output.result({**summary, "wheels": wheels}, output.document)
 
 
-def _checked_address(ctx: click.Context, param: click.Parameter, value: str) -> str:
+def _validate_address(ctx: click.Context, param: click.Parameter, value: str) -> str:
     """Reject an address that the remote shell would not treat as a single literal word."""
     if not re.fullmatch(r"[A-Za-z0-9:./\[\]_-]*", value):
         raise click.BadParameter(f"{value!r} is not an address")
@@ -90,7 +90,7 @@ def installation_options(command: F) -> F:
         click.option(
             "--policy",
             default="",
-            callback=_checked_address,
+            callback=_validate_address,
             help="Address of the policy server on the hosts, written as for `serve --policy`.",
         ),
     )(collected)  # type: ignore[return-value]
@@ -143,7 +143,7 @@ def push(
         done = raftcluster.upgrade(wanted, way, check=check)
     else:
         done = raftcluster.install(wanted, way, check=check, join=not no_join, observers=observers)
-    _end(done)
+    _finish(done)
 
 
 def _prompt_hosts() -> list[str]:
@@ -176,10 +176,10 @@ def setup(
     Run the command again to resume after a failure, or to add hosts. Hosts that are already members are not changed.
     The exit code is 16 if a check fails, in which case nothing is changed, and 17 if a step fails on a host.
     """
-    _end(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check, observers=observers))
+    _finish(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check, observers=observers))
 
 
-def _end(done: raftcluster.Pushed) -> None:
+def _finish(done: raftcluster.Pushed) -> None:
     error = done.error
     output.result({**done.as_dict(), "error": error and error.as_dict()}, lambda _: _show(done))
     if error is not None:

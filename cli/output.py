@@ -196,7 +196,7 @@ def text(value: Cell) -> str:
         return ", ".join(f"{name} {text(each)}" for name, each in value.items()) or "-"
     if isinstance(value, list | tuple):
         return ", ".join(text(each) for each in value) or "-"
-    return "".join(sign if sign.isprintable() else _escaped(sign) for sign in str(value))
+    return "".join(char if char.isprintable() else _escaped(char) for char in str(value))
 
 
 def column(value: Cell) -> str:
@@ -204,8 +204,8 @@ def column(value: Cell) -> str:
     return _SEPARATING_SPACES.sub(lambda found: _escaped(" ") * len(found[0]), text(value))
 
 
-def _escaped(sign: str) -> str:
-    return f"\\x{ord(sign):02x}"
+def _escaped(char: str) -> str:
+    return f"\\x{ord(char):02x}"
 
 
 def moment(milliseconds: float) -> str:

@@ -136,7 +136,7 @@ def release(
     terms = upkeep.given_terms(ids, selection)
     if id is not None and len(number) == 1 and len(number[0]) < ID_DIGITS:
         if not malware:
-            _warn_of_malware(id)
+            _warn_about_malware(id)
         _release_one(id, click.INT(number[0]), claim, again, alone)
     elif alone:
         raise click.UsageError("--alone is for one recipient of one message: give ID and NUMBER.")
@@ -146,7 +146,7 @@ def release(
         upkeep.release_many(ids, terms, malware, yes)
 
 
-def _warn_of_malware(id: str) -> None:
+def _warn_about_malware(id: str) -> None:
     """Warn if a filter marked the message as malware.
 
     We do not ask for confirmation, because a prompt would block existing scripts that run at a terminal.

@@ -17,7 +17,7 @@ from raftcluster.mail.text import readable
 _CELL_CHARACTERS: Final = 60
 """Maximum length of a table cell, so that one long subject does not widen every row."""
 _PAGE: Final = 100
-_RELEASED_TERMS: Final = {"sender", "recipient", "address", "since"}
+_LEGACY_TERMS: Final = {"sender", "recipient", "address", "since"}
 """Search terms that also work on a version 0.2 node, which has `list` but no `search`."""
 
 
@@ -27,7 +27,7 @@ def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, 
         return _search(terms, most)
     except NodeTooOld:
         given = {name: value for name, value in terms.items() if value is not False}
-        if given.keys() - _RELEASED_TERMS:
+        if given.keys() - _LEGACY_TERMS:
             raise
     listed = list(pages(partial(control().quarantine.list, **given), "messages"))
     return [{**each, "subject": each["reason"]} for each in listed[::-1][:most]]

@@ -62,11 +62,11 @@ class _Serve(click.Command):
         # A # that is not followed by a space may be the start of an option's value.
         if "# " in value and args[-len(words) :] == words:
             args = args[: -len(words)] + without_comment(value).split()
-        with _noting_failure(ctx):
+        with _recording_failure(ctx):
             return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        with _noting_failure(ctx):
+        with _recording_failure(ctx):
             return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -80,7 +80,7 @@ class _Serve(click.Command):
 
 
 @contextmanager
-def _noting_failure(ctx: click.Context) -> Iterator[None]:
+def _recording_failure(ctx: click.Context) -> Iterator[None]:
     """Record an error raised in the block, so that `raftcluster status` can show why the node failed to start.
 
     This also covers errors that occur before a `Service` exists, such as an invalid environment variable.
@@ -280,14 +280,14 @@ def _wants_firewall(firewall: bool, no_firewall: bool) -> bool | None:
     """Return whether the firewall should be on, or None to keep the node's stored setting."""
     source_of = click.get_current_context().get_parameter_source
     for source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT):
-        wishes = set()
+        choices = set()
         if source_of("firewall") == source:
-            wishes.add(firewall)
+            choices.add(firewall)
         if source_of("no_firewall") == source:
-            wishes.add(not no_firewall)
-        if len(wishes) == 1:
-            return wishes.pop()
-        if wishes and firewall:  # If both say no, the node starts and raises the alarm `variables`.
+            choices.add(not no_firewall)
+        if len(choices) == 1:
+            return choices.pop()
+        if choices and firewall:  # If both say no, the node starts and raises the alarm `variables`.
             raise click.UsageError("give --firewall (RAFTCLUSTER_FIREWALL) or --no-firewall (RAFTCLUSTER_NO_FIREWALL)")
     return None
 

@@ -18,7 +18,7 @@ from raftcluster.status import MemberRow, NodeStatus
 
 _ENTER, _LEAVE = "\x1b[?1049h", "\x1b[?1049l"  # The alternate screen leaves the scrollback alone.
 _HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
-_COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
+_COLORS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red"}
 
 
 def watch_screen(client: Client, first: NodeStatus) -> None:
@@ -95,9 +95,9 @@ def _draw(lines: list[str]) -> None:
     columns, rows = shutil.get_terminal_size()
     screen = []
     for line in lines:
-        text = "".join(sign if sign.isprintable() else " " for sign in line)
+        text = "".join(char if char.isprintable() else " " for char in line)
         folded = textwrap.wrap(text, max(10, columns - 1), subsequent_indent="  ") or [""]
-        screen += [click.style(each, fg=_COLOURS.get(text.partition(" ")[0])) for each in folded]
+        screen += [click.style(each, fg=_COLORS.get(text.partition(" ")[0])) for each in folded]
     if len(screen) > rows:
         screen[rows - 1 :] = ["..."]
     click.echo(_HOME + f"{_ERASE_LINE}\n".join(screen) + _ERASE_BELOW, nl=False)

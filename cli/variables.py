@@ -16,7 +16,7 @@ _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")
 """Variables that raftcluster or its systemd unit reads, but that are not options of `serve`."""
 _MIN_SIMILARITY: Final = 0.8
 """Minimum `difflib` similarity for one name to count as a misspelling of another."""
-_BEGINNING: Final = re.compile(r"(RAFT_CLUSTER|[^_]+)_+(.+)")
+_PREFIX_AND_NAME: Final = re.compile(r"(RAFT_CLUSTER|[^_]+)_+(.+)")
 _SERVICE_LINK: Final = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_.+)?)")
 _LINK_SCHEMES: Final = ("tcp://", "udp://", "sctp://")
 _BEFORE_JOINED_COMMENT: Final = re.compile(r"""(?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^#'"\\])+(?<![$\s])#\s""")
@@ -73,8 +73,8 @@ def find_misspellings(environment: Mapping[str, str], options: Collection[str]) 
     for variable, value in sorted(environment.items()):
         if not value or variable in right or _is_service_link(variable, value):
             continue
-        parts = _BEGINNING.fullmatch(variable.upper().replace("-", "_"))
-        if parts and _closest(parts[1], [PREFIX.rstrip("_")]) and (meant := _meant(parts[2], known)):
+        parts = _PREFIX_AND_NAME.fullmatch(variable.upper().replace("-", "_"))
+        if parts and _closest(parts[1], [PREFIX.rstrip("_")]) and (meant := _suggest_name(parts[2], known)):
             found[variable] = PREFIX + meant
     return found
 
@@ -84,7 +84,7 @@ def _is_service_link(variable: str, value: str) -> bool:
     return bool(_SERVICE_LINK.fullmatch(variable)) or (variable.endswith("_PORT") and value.startswith(_LINK_SCHEMES))
 
 
-def _meant(name: str, known: list[str]) -> str | None:
+def _suggest_name(name: str, known: list[str]) -> str | None:
     """Return the known name that `name` was probably meant to be, or None. Allows typos, and extra or missing words."""
     longest_first = sorted(known, key=len, reverse=True)
     candidates = [

@@ -47,10 +47,10 @@ def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
         output.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
         output.echo(f"SHA-256 of the certificate: {server['fingerprint']}", err=True)
     if desk is not None and not output.is_json():
-        output.echo(_reach(issued), err=True)
+        output.echo(_describe_validity(issued), err=True)
 
 
-def _reach(issued: WebTokenDict) -> str:
+def _describe_validity(issued: WebTokenDict) -> str:
     """Return a message that says where a help desk link is valid and how to withdraw it."""
     if "id" not in issued:
         return (

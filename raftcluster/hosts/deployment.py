@@ -394,16 +394,16 @@ class _Session:
             if self._way.password:
                 askpass = stack.enter_context(Askpass(self._way.password))
                 self._login = replace(self._login, askpass=askpass.path)
-            self._look()
+            self._query_hosts()
             if self._trust_keys():
-                self._look()
+                self._query_hosts()
             self._stack = stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def _look(self) -> None:
+    def _query_hosts(self) -> None:
         way = self._way
         self.checked, self._here = look_at(
             self._wanted,

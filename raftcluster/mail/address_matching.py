@@ -31,7 +31,7 @@ _WRAPPERS: Final = [
         r"prvs=(?P<user>[^=@]+)=[0-9]{4}[0-9a-f]{6}@(?P<domain>[^@]*)",
     )
 ]
-_MOST_LAYERS: Final = 4
+_MAX_LAYERS: Final = 4
 """Maximum number of wrappers stripped from an address, so that a sender cannot slow down a search."""
 _EXTENSION: Final = re.compile(r"^([^+@]+)\+[^@]*(?=@|$)")
 _LINK: Final = re.compile(r"\[?mailto:([^\s?\]]+)\S*", re.IGNORECASE)
@@ -46,7 +46,7 @@ _STROKES: Final = str.maketrans("øłđ", "old")
 def forms_of(address: str) -> list[str]:
     """Return the forms of an address that a search matches against, starting with the address itself."""
     layers = [[address]]
-    while len(layers) <= _MOST_LAYERS and (inner := [each for outer in layers[-1] for each in _unwrapped(outer)]):
+    while len(layers) <= _MAX_LAYERS and (inner := [each for outer in layers[-1] for each in _unwrapped(outer)]):
         layers.append(inner)
     forms = [form for layer in layers for form in layer]
     # In a wrapper, a plus sign may be a part of the hash.
@@ -56,7 +56,7 @@ def forms_of(address: str) -> list[str]:
 
 def original_of(address: str) -> str:
     """Return the address as it was before SRS and BATV rewrote it. Their hashes and tags differ from day to day."""
-    for _ in range(_MOST_LAYERS):
+    for _ in range(_MAX_LAYERS):
         if inner := _unwrapped(address):
             address = inner[-1]
     return address

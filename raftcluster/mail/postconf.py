@@ -376,14 +376,14 @@ def item_spans(value: str) -> list[tuple[int, int]]:
     """Return the start and end offsets of each item of `split_list`."""
     spans = []
     start = depth = 0
-    for sign in re.finditer(r"[{}, \t\r\n]", value):
-        if sign[0] == "{":
+    for delimiter in re.finditer(r"[{}, \t\r\n]", value):
+        if delimiter[0] == "{":
             depth += 1
-        elif sign[0] == "}":
+        elif delimiter[0] == "}":
             depth = max(0, depth - 1)
         elif depth == 0:
-            spans.append((start, sign.start()))
-            start = sign.end()
+            spans.append((start, delimiter.start()))
+            start = delimiter.end()
     return [(start, end) for start, end in (*spans, (start, len(value))) if start < end]
 
 

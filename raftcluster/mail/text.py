@@ -8,7 +8,7 @@ from typing import Final
 MAILLOG_TEXT: Final = 1_000
 """Maximum number of characters that are kept of a logged or displayed value."""
 
-_UNSEEN: Final = re.compile("[\u00ad\u061c\u200b\u200e\u200f\u2060-\u2064\ufeff]")
+_INVISIBLE: Final = re.compile("[\u00ad\u061c\u200b\u200e\u200f\u2060-\u2064\ufeff]")
 """Invisible hints for line breaks and direction, which occur in ordinary mail and which mail clients do not show."""
 _HARMFUL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u206f\ud800-\udfff\ufff9-\ufffb]")
 """Characters that control a terminal, end a line, or reorder the text after them."""
@@ -39,5 +39,5 @@ def readable(text: str) -> str:
     Unlike `printable`, this keeps all kinds of spaces, the joiners used in scripts and emoji, and emoji that are newer
     than this Python version.
     """
-    seen = _UNSEEN.sub("", text).replace("\t", " ")
+    seen = _INVISIBLE.sub("", text).replace("\t", " ")
     return _HARMFUL.sub(lambda found: ascii(found[0])[1:-1], seen)

@@ -20,7 +20,7 @@ DEPTH: Final = 64
 """Maximum nesting depth of includes, definitions and repetitions."""
 CHARACTERS: Final = 16_000_000
 """Maximum total size of all files and expansions. A file counts each time it is included."""
-_LEAST_CHARACTERS: Final = 50
+_MIN_LINE_CHARACTERS: Final = 50
 """Minimum size that a line counts toward `CHARACTERS`, so that the limit also bounds the number of lines."""
 _BEFORE_COMMENT: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*"?|[^#!"\\])*')
 _CONDITION: Final = re.compile(r"@(\^?)(\S*)(.*)")
@@ -87,7 +87,7 @@ class KeepalivedLines:
         return _USE.sub(value, text)
 
     def _count(self, file: str, text: str, depth: int = 0) -> None:
-        self._characters += max(len(text), _LEAST_CHARACTERS)
+        self._characters += max(len(text), _MIN_LINE_CHARACTERS)
         if depth > DEPTH:
             raise _malformed(file, "a file or a definition includes itself")
         if self._characters > CHARACTERS:

@@ -54,7 +54,7 @@ def survey(
         own_port = ssh_port
         if login is not None and not candidate.here:
             candidate, own_port = configured(candidate, words, login, lookup)
-        return _connected(candidate, own_port) if tried else candidate
+        return _probe_ports(candidate, own_port) if tried else candidate
 
     names = provider.names() if only is None else only
     with ThreadPool(WORKERS, "raftcluster-discovery") as pool:
@@ -91,7 +91,7 @@ def _connect(address: str, port: int, deadline: float) -> Reach:
     return Reach.OPEN
 
 
-def _connected(candidate: Candidate, ssh_port: int) -> Candidate:
+def _probe_ports(candidate: Candidate, ssh_port: int) -> Candidate:
     if candidate.here:
         return candidate
     ssh, cluster = (reach(candidate.addresses, port) for port in (ssh_port, candidate.port))

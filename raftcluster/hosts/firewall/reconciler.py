@@ -102,15 +102,15 @@ class FirewallReconciler(Background):
         self.table = table
         self.port = port
         self._directory = directory
-        self._look = look
-        self._note = note
+        self._get_wanted = look
+        self._record_event = note
         self._resolve = resolve
         self._nft = nft or Nft()
-        self._known = self._stored()
+        self._known = self._load_addresses()
         self._lock = threading.Lock()
         # The rules that `prepare` created the table with. Used until `look` first succeeds.
         self._prepared: WantedRules | None = None
-        self._troubles: dict[str, str] = {}
+        self._alarms: dict[str, str] = {}
         self._state: dict[str, Any] = {}
         self.obstacles: list[Obstacle] = []
         """Other programs' chains that definitely block the members."""
@@ -128,7 +128,7 @@ class FirewallReconciler(Background):
 
     def troubles(self) -> dict[str, str]:
         """Return the messages of the active alarms, by alarm code."""
-        return dict(self._troubles)
+        return dict(self._alarms)
 
     def state(self) -> dict[str, Any]:
         """Return the firewall section of the node's status.
@@ -141,7 +141,7 @@ class FirewallReconciler(Background):
     def step(self) -> None:
         """Reconcile the table once. Raises `RaftclusterError` if the node does not know the desired rules yet."""
         try:
-            wanted = self._look()
+            wanted = self._get_wanted()
             self._prepared = None
         except Unavailable:
             if self._prepared is None:
@@ -181,7 +181,7 @@ class FirewallReconciler(Background):
         Those rules may be the reason why the node cannot catch up.
         """
         with self._lock:
-            if self._closed.is_set() or "firewall" in self._troubles:  # Only a correct table clears that alarm.
+            if self._closed.is_set() or "firewall" in self._alarms:  # Only a correct table clears that alarm.
                 return
             try:
                 self._check_foreign_rules(self._known.addresses())
@@ -198,7 +198,7 @@ class FirewallReconciler(Background):
         foreign = self._remove_orphans(obstacles(self._nft.ruleset(), self.port, self.table, versions))
         self.obstacles = [each for each in foreign if each.is_certain]
         blocking = "; ".join(map(str, self.obstacles))
-        self._troubles = {"firewall-foreign": blocking} if blocking else {}
+        self._alarms = {"firewall-foreign": blocking} if blocking else {}
         return foreign
 
     def _reconcile(self, table: NodeTable) -> KernelTable | None:
@@ -212,7 +212,7 @@ class FirewallReconciler(Background):
             added = sorted(table.sources - before)
             removed = sorted(before - table.sources)
             if added or removed:
-                self._note("firewall-changed", table=table.name, added=added, removed=removed)
+                self._record_event("firewall-changed", table=table.name, added=added, removed=removed)
         return found
 
     def _remove_orphans(self, found: list[Obstacle]) -> list[Obstacle]:
@@ -231,7 +231,7 @@ class FirewallReconciler(Background):
 
     def _create(self, table: NodeTable) -> None:
         self._nft.apply(table.creation())
-        self._note("firewall-created", table=table.name, port=table.port, sources=sorted(table.sources))
+        self._record_event("firewall-created", table=table.name, port=table.port, sources=sorted(table.sources))
 
     def _wanted_table(self, wanted: WantedRules) -> NodeTable:
         hosts = wanted.former | wanted.moved | wanted.listed
@@ -246,13 +246,13 @@ class FirewallReconciler(Background):
 
     def _fail(self, error: Refusal) -> None:
         text = f"the nftables table {self.table} cannot be kept up to date: {error.message}"
-        if self._troubles.get("firewall") != text:
+        if self._alarms.get("firewall") != text:
             log.error("%s", text)
-            self._note("firewall-failed", table=self.table, reason=str(error))
-        self._troubles = {"firewall": text}
+            self._record_event("firewall-failed", table=self.table, reason=str(error))
+        self._alarms = {"firewall": text}
         self.obstacles = []
 
-    def _stored(self) -> MemberAddresses:
+    def _load_addresses(self) -> MemberAddresses:
         file = self._directory.path / FILE
         try:
             return MemberAddresses(**json.loads(file.read_bytes()))

@@ -184,26 +184,26 @@ def lasting_rules(listing: Iterable[Json], but: str | None = None) -> list[Json]
     Handles, counter values, dynamic elements and the table named `but` are omitted.
     """
     return [
-        {kind: _lasting(kind, body)}
+        {kind: _stable_part(kind, body)}
         for each in listing
         for kind, body in each.items()
         if kind != "metainfo" and (body.get("name") if kind == "table" else body.get("table")) != but
     ]
 
 
-def _lasting(kind: str, body: Json) -> Json:
+def _stable_part(kind: str, body: Json) -> Json:
     dynamic = kind in ("set", "map") and {"timeout", "dynamic"} & set(flags(body))
-    return _uncounted(
+    return _without_counters(
         {key: value for key, value in body.items() if key != "handle" and not (key == "elem" and dynamic)}
     )
 
 
-def _uncounted(value: Json) -> Json:
+def _without_counters(value: Json) -> Json:
     """Recursively strip packet counts, byte counts and remaining times from part of an nft listing."""
     if isinstance(value, dict):
         counts = ("packets", "bytes", "expires", "used")
-        return {key: _uncounted(each) for key, each in value.items() if key not in counts}
-    return [_uncounted(each) for each in value] if isinstance(value, list) else value
+        return {key: _without_counters(each) for key, each in value.items() if key not in counts}
+    return [_without_counters(each) for each in value] if isinstance(value, list) else value
 
 
 def _add(kind: str, **body: Json) -> Json:

@@ -62,7 +62,9 @@ GLIBC: Final = 28
 """Minor version of the oldest glibc supported on target hosts (that of Red Hat 8)."""
 _BACKPORTS: Final = ("typing-extensions",)
 """Dependencies needed only on older Python versions, which pip omits when it runs on a newer one."""
-_GIVE: Final = "give --artefact a FOLDER that `raftcluster artefact FOLDER` has made where pip reaches a package index"
+_USE_PREBUILT: Final = (
+    "give --artefact a FOLDER that `raftcluster artefact FOLDER` has made where pip reaches a package index"
+)
 _REBUILD: Final = "rebuild it: raftcluster artefact FOLDER"
 _SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "raftcluster", "storage", "transport", "cli")
 _NAME: Final = re.compile(
@@ -206,7 +208,7 @@ def build(folder: Path) -> Artefact:
         raise Refusal(
             f"{PACKAGE} runs here without being installed: its version is unknown",
             subject=PACKAGE,
-            remedy=f"install it, or {_GIVE}",
+            remedy=f"install it, or {_USE_PREBUILT}",
         ) from error
     with tempfile.TemporaryDirectory(prefix="raftcluster-build-") as temporary:
         checkout = _checkout(installed)
@@ -295,7 +297,7 @@ def _checkout(installed: Distribution) -> Path | None:
     path = Path(unquote(urlsplit(origin["url"]).path))
     if not is_file(path / "pyproject.toml"):  # A package of this name on an index may be a different program.
         text = f"{PACKAGE} was installed from {path}, which is gone"
-        raise Refusal(text, subject=str(path), remedy=f"put the sources there again, or {_GIVE}")
+        raise Refusal(text, subject=str(path), remedy=f"put the sources there again, or {_USE_PREBUILT}")
     return path
 
 
@@ -327,6 +329,6 @@ def _run_pip(verb: str, *words: str) -> None:
     try:
         result = run([sys.executable, "-m", "pip", verb, *options, *words], "", SECONDS, env)
     except Unavailable as error:
-        raise Refusal(f"pip: {error.message}", subject="pip", remedy=_GIVE) from error
+        raise Refusal(f"pip: {error.message}", subject="pip", remedy=_USE_PREBUILT) from error
     if result.status != 0:
-        raise Refusal(f"pip cannot build the wheels: {result.complaint}", subject="pip", remedy=_GIVE)
+        raise Refusal(f"pip cannot build the wheels: {result.complaint}", subject="pip", remedy=_USE_PREBUILT)

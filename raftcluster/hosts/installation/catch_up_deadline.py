@@ -24,33 +24,33 @@ class CatchUpDeadline:
         # Bytes of each snapshot transfer at the last poll, by (receiver name, step).
         self._copied: dict[tuple[str, str], int] = {}
         # Each member's smallest lag, in entries, since its last snapshot transfer.
-        self._least_lag: dict[str, int] = {}
+        self._min_lag: dict[str, int] = {}
 
     def has_passed(self, statuses: Iterable[Mapping[str, Any]]) -> bool:
         """Record any progress shown in the latest node `statuses`, and return whether the deadline has passed."""
         for status in statuses:
-            self._follow_copies(status)
-            self._follow_lags(status)
+            self._track_transfers(status)
+            self._track_lags(status)
         return time.monotonic() - self._advanced_at > self._seconds
 
-    def _follow_copies(self, status: Mapping[str, Any]) -> None:
+    def _track_transfers(self, status: Mapping[str, Any]) -> None:
         for copy in status.get("copies", ()):  # Releases before 0.4 do not report them.
             name = copy["member"] if copy["step"] == "sending" else status["name"]
             if copy["bytes"] > self._copied.get((name, copy["step"]), 0):
-                self._least_lag.pop(name, None)
-                self._note_progress(
+                self._min_lag.pop(name, None)
+                self._record_progress(
                     name, f"gets a copy of the tables: {copy['step']}, {copy['bytes'] >> 20} MiB so far"
                 )
             self._copied[name, copy["step"]] = copy["bytes"]
 
-    def _follow_lags(self, status: Mapping[str, Any]) -> None:
+    def _track_lags(self, status: Mapping[str, Any]) -> None:
         for row in status["members"]:
             lag = row["trails_by"] or 0
-            if TRAILS < lag < self._least_lag.get(row["name"], lag + 1):
-                self._least_lag[row["name"]] = lag
-                self._note_progress(row["name"], f"catches up: it trails by {lag} entries")
+            if TRAILS < lag < self._min_lag.get(row["name"], lag + 1):
+                self._min_lag[row["name"]] = lag
+                self._record_progress(row["name"], f"catches up: it trails by {lag} entries")
 
-    def _note_progress(self, name: str, text: str) -> None:
+    def _record_progress(self, name: str, text: str) -> None:
         self._advanced_at = time.monotonic()
         if self._advanced_at - self._reported_at >= REPORT_SECONDS:
             self._reported_at = self._advanced_at

@@ -78,12 +78,12 @@ def enrol(
         founder = next((each for each in alive if not each.is_observer), None)
         if founder is None:  # All prospective voters failed, and their errors have been reported.
             return
-        rollout.finish([founder], lambda work: _creation(candidates[work.name], work.name, new_cluster))
+        rollout.finish([founder], lambda work: _init_command(candidates[work.name], work.name, new_cluster))
         if founder.error is not None:
             return
         member = founder.target.command
         if new_cluster.mail and sum(not each.is_observer for each in works) == 2:
-            _greylist_alone(rollout, founder)
+            _enable_local_greylisting(rollout, founder)
     entries = _invite(rollout, alive, candidates, member) if member is not None else {}
     rollout.finish([each for each in alive if each.left], lambda work: entries[work.name])
 
@@ -127,7 +127,7 @@ def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Seq
         rollout.say(status["name"], f"warning: {warning}")
 
 
-def _greylist_alone(rollout: Rollout, founder: Work) -> None:
+def _enable_local_greylisting(rollout: Rollout, founder: Work) -> None:
     """Set `on_unavailable=local` on a new two-host cluster, so that each host greylists while the other is down.
 
     A failure is only reported, and the cluster's status then keeps suggesting the setting.
@@ -140,7 +140,7 @@ def _greylist_alone(rollout: Rollout, founder: Work) -> None:
         rollout.say(founder.name, "on_unavailable=local is set, so that each host greylists while the other is down")
 
 
-def _creation(candidate: Candidate, name: str, cluster: NewCluster) -> Enrolment:
+def _init_command(candidate: Candidate, name: str, cluster: NewCluster) -> Enrolment:
     if not cluster.name:
         raise Refusal("a cluster has a name", subject="cluster", remedy="give --name")
     lab = ["--lab"] if cluster.lab else []

@@ -76,14 +76,14 @@ def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
 
 def unready(statuses: Statuses) -> str:
     """Return the reason why it is not yet safe to stop the next node, or "" if it is safe. Has no side effects."""
-    judges = [each for each in statuses.values() if each["role"] == "leader"]
-    if len(judges) != 1:
+    reporters = [each for each in statuses.values() if each["role"] == "leader"]
+    if len(reporters) != 1:
         leaders = {row["name"] for each in statuses.values() for row in each["members"] if row["id"] == each["leader"]}
-        if len(leaders) != 1 or judges:
+        if len(leaders) != 1 or reporters:
             return f"the nodes do not agree who leads: {', '.join(sorted(leaders)) or 'none'}"
-        judges = list(statuses.values())  # the leader is not among these hosts, so rely on their own links
+        reporters = list(statuses.values())  # the leader is not among these hosts, so rely on their own links
     upgraded = {each["name"] for each in statuses.values()}
-    for status in judges:
+    for status in reporters:
         for row in status["members"]:
             if row.get("role") == "observer" and (row["name"] not in upgraded or status["role"] == "observer"):
                 continue
@@ -96,8 +96,8 @@ def unready(statuses: Statuses) -> str:
     for name, status in statuses.items():
         if any(copy["step"] != "sending" for copy in status.get("copies", ())):
             return f"{name} still gets a copy of the tables"
-    troubled = [name for name, each in statuses.items() if each["failure"] or each["storage"] != "ok"]
-    return f"{', '.join(troubled)}: see its status" if troubled else ""
+    unhealthy = [name for name, each in statuses.items() if each["failure"] or each["storage"] != "ok"]
+    return f"{', '.join(unhealthy)}: see its status" if unhealthy else ""
 
 
 def _upgrade(rollout: Rollout, work: Work, status: Mapping[str, Any]) -> None:

@@ -29,9 +29,9 @@ class Askpass:
 
     def __init__(self, password: str) -> None:
         self._answer = f"{password}\n".encode()
-        self._ended = False
+        self._closed = False
         self._folder = tempfile.TemporaryDirectory(
-            prefix="raftcluster-ask-", dir=_folder_for_programs(), ignore_cleanup_errors=True
+            prefix="raftcluster-ask-", dir=_executable_directory(), ignore_cleanup_errors=True
         )
         self._pipe = Path(self._folder.name) / "pipe"
         self.path = Path(self._folder.name) / "ask"
@@ -45,17 +45,17 @@ class Askpass:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ended = True
+        self._closed = True
         reader = os.open(self._pipe, os.O_RDONLY | os.O_NONBLOCK)  # unblocks the writer's `open`
         self._writer.join()
         os.close(reader)
         self._folder.cleanup()
 
     def _write(self) -> None:
-        while not self._ended:
+        while not self._closed:
             writer = os.open(self._pipe, os.O_WRONLY)
             try:
-                if not self._ended:
+                if not self._closed:
                     os.write(writer, self._answer)
             except BrokenPipeError:  # the reader has closed the pipe
                 continue
@@ -63,7 +63,7 @@ class Askpass:
                 os.close(writer)
 
 
-def _folder_for_programs() -> str:
+def _executable_directory() -> str:
     """Return a writable directory from which programs can be run. Raises `Refusal` if there is none.
 
     /tmp does not always qualify, because hardened hosts mount it noexec.

@@ -77,7 +77,7 @@ class RunningCommand:
         self._name = command[0]
         self._buffer = b""
         self._mark = mark
-        self._has_begun = not mark
+        self._is_between_marks = not mark
         assert self._process.stdin is not None
         with suppress(BrokenPipeError):  # the command has exited, which `line` will report
             os.write(self._process.stdin.fileno(), stdin.encode())
@@ -87,8 +87,8 @@ class RunningCommand:
         end = time.monotonic() + seconds
         while (line := self._read_line(end, seconds)) is not None:
             if self._mark and line.endswith(self._mark):
-                self._has_begun = not self._has_begun
-            elif self._has_begun:
+                self._is_between_marks = not self._is_between_marks
+            elif self._is_between_marks:
                 return line
         return ""
 

@@ -26,7 +26,7 @@ from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, OTHER_FILE_REMEDY, PO
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run
 
 CONNECT_SECONDS: Final = 10
-_OWN_FAILURE: Final = 255
+_SSH_ERROR_STATUS: Final = 255
 """The exit status with which ssh reports its own failures. A remote command may also return it."""
 _ENVIRONMENT: Final = (
     *("HOME", "USER", "LOGNAME", "PATH"),
@@ -60,7 +60,7 @@ _JUMP: Final = "UNKNOWN port 65535"
 """How ssh's error messages refer to a connection through a jump host."""
 _KEY_ALGORITHMS: Final = ("ssh-ed25519", "ecdsa-sha2-nistp???", "rsa-sha2-???")
 """The key types that `hostkeys.scan` fetches, spelled as for ssh's `HostKeyAlgorithms` option."""
-_FETCHING_A_KEY: Final = (
+_KEY_FETCH_OPTIONS: Final = (
     "StrictHostKeyChecking=accept-new",
     "GlobalKnownHostsFile=/dev/null",
     "PreferredAuthentications=none",
@@ -169,7 +169,7 @@ class Ssh:
         session = run(self.command_line(), envelope.line + stdin, seconds, self._environment())
         if (result := envelope.result(session)) is not None:
             return result
-        if session.status != _OWN_FAILURE:  # the login shell refused, as nologin does
+        if session.status != _SSH_ERROR_STATUS:  # the login shell refused, as nologin does
             return CommandResult(session.status or 1, session.out, session.err)
         if envelope.has_begun(session):
             message = f"ssh to {self.host}: the connection was lost while a command ran"
@@ -218,7 +218,7 @@ class Ssh:
         for algorithms in _KEY_ALGORITHMS:
             with tempfile.NamedTemporaryFile("r", prefix="raftcluster-keys-") as file, suppress(Unavailable):
                 own = [f"HostKeyAlgorithms={algorithms}", f"UserKnownHostsFile={_quoted(Path(file.name))}"]
-                words = [f"-o{option}" for option in (*_FETCHING_A_KEY, *own)]
+                words = [f"-o{option}" for option in (*_KEY_FETCH_OPTIONS, *own)]
                 run(self._command_line_with(*words), "", SECONDS, self._environment())
                 lines += file.read()
         return parse_keys(lines)

@@ -45,16 +45,16 @@ class AddressSearch(Selection):
 
     def matches(self, key: bytes, packed: bytes) -> bool:
         triplet = triplet_of(packed)
-        return triplet is not None and self._is_among(triplet.sender, triplet.recipient)
+        return triplet is not None and self._matches_addresses(triplet.sender, triplet.recipient)
 
     def is_logged_match(self, sender: str, triplet: Triplet) -> bool:
         """Return whether a mail from the log matches the search.
 
         The triplet may lack part of a rewritten sender address, so the logged `sender` is searched as well.
         """
-        return self._is_among(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
+        return self._matches_addresses(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
 
-    def _is_among(self, *addresses: bytes) -> bool:
+    def _matches_addresses(self, *addresses: bytes) -> bool:
         """Return whether every search word occurs in at least one of `addresses`."""
         forms = "\n".join(fold(form) for address in addresses for form in forms_of(_text(address)))
         return all(word.is_in(forms) for word in self._words)

@@ -61,7 +61,7 @@ log = logging.getLogger("raftcluster.web")
 _TERM_CHARACTERS: Final = 320
 _EXTENSION: Final = re.compile(r"(?<=[^+@\s])\+[^@\s]*(?=@)")
 _MALFORMED: Final = "The server does not understand this request. Reload the page."
-_WORDS: Final[dict[type[RaftclusterError], str]] = {
+_ERROR_MESSAGES: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
     Claimed: "This mail is being released right now. Search again in two minutes.",
     DeliveryDeferred: "The mail server cannot take it just now; the mail is still held. Try again in a few minutes, "
@@ -136,7 +136,7 @@ class Desk:
         except RaftclusterError as error:
             what = f"{name} {arguments['id']}" if "id" in arguments else name
             log.warning("help desk: %s for %s: %s", printable(what), printable(author), printable(str(error)))
-            words = next(words for kind, words in _WORDS.items() if isinstance(error, kind))
+            words = next(words for kind, words in _ERROR_MESSAGES.items() if isinstance(error, kind))
             raise (Declined if isinstance(error, Rejected) else Unavailable)(words) from error
         finally:
             self._running -= 1
@@ -179,7 +179,7 @@ class Desk:
 
         On the page, a returned row replaces any earlier row with the same value in its `mail` field.
         """
-        text = _typed_address(address)
+        text = _normalize_query(address)
         if _is_too_short(text):
             raise Declined("Waiting mail was not searched. Type an address, or at least three characters of one.")
         if self._greylist.settings().privacy:
@@ -230,7 +230,7 @@ class Desk:
         """Search the held mail, newest first. With neither an address nor a subject, every message matches."""
         if len(subject) > _TERM_CHARACTERS:
             raise Declined("Type only a few words of the subject.")
-        terms = to_terms("", "", _typed_address(address), subject.strip(), since=0, before=None, exact=False)
+        terms = to_terms("", "", _normalize_query(address), subject.strip(), since=0, before=None, exact=False)
         return self._to_answer(self._search(partial(self._held_part, terms._replace(by_words=True)), after))
 
     def _held_part(self, terms: Terms, after: str) -> _Part:
@@ -265,7 +265,7 @@ class Desk:
         return {"state": _released(author), "text": f"Handed to the mail server for {printable(recipient.address)}."}
 
 
-def _typed_address(text: str) -> str:
+def _normalize_query(text: str) -> str:
     """Normalize typed input for a search: strip an address's display name and its extension."""
     text = text.strip()
     if text.endswith(">") and "@" in text:

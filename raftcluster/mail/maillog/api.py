@@ -65,7 +65,7 @@ class MailLog:
         self._writer: MailLogWriter | None = None
         self._exporter: Exporter | None = None
         self._closed = False
-        self._trouble = ""
+        self._open_error = ""
         self.settings = MailLogSettings()
         local.guard(PREFIX, MailLogSettings.of, self._configure)
         self._configure()
@@ -197,14 +197,14 @@ class MailLog:
             "bytes": size,
             "dropped": 0 if writer is None else writer.dropped,
             "unsure": 0 if writer is None else writer.unsure,
-            "trouble": self._trouble if writer is None else writer.trouble,
+            "trouble": self._open_error if writer is None else writer.trouble,
             "export": None if exporter is None else exporter.status(),
         }
 
     def troubles(self) -> dict[str, str]:
         """Return the log's current problem, if any, keyed by its alarm code, for `Node.status`."""
         writer = self._writer
-        trouble = self._trouble if writer is None else writer.trouble
+        trouble = self._open_error if writer is None else writer.trouble
         return {"maillog": trouble} if trouble else {}
 
     def durable(self) -> int:
@@ -255,9 +255,9 @@ class MailLog:
                     self._writer = MailLogWriter(
                         self.folder, self.settings, on_durable=self._on_durable, is_date_certain=self._is_date_certain
                     )
-                    self._trouble = ""
+                    self._open_error = ""
                 except OSError as error:
-                    self._trouble = str(error)
+                    self._open_error = str(error)
                     log.error("there is no mail log: %s", error)
             exporter = self._exporter
             if exporter is not None and self.settings.export:

@@ -54,9 +54,9 @@ STEADY_SECONDS: Final = 5.0
 """How long a connection must stay up to count as working, since some receivers close it right after the handshake."""
 ALARM_SECONDS: Final = 60.0
 """How long the destination may be down or busy, for example during a restart, before an alarm is raised."""
-_BACKLOG_SHARE: Final = 1 / 2
+_BACKLOG_DUTY_CYCLE: Final = 1 / 2
 """Maximum fraction of time to spend sending while there is a backlog."""
-_LONGEST_REST_SECONDS: Final = 0.15
+_MAX_PAUSE_SECONDS: Final = 0.15
 """Maximum pause after sending a group of entries during a backlog.
 
 A group that is slow enough to exceed this limit spent most of its time waiting for the receiver, which costs the node
@@ -107,7 +107,7 @@ class Exporter(Background):
         self._next_save = 0.0
         # Set when the settings change or the exporter is closed, to end the current connection.
         self._changed = threading.Event()
-        self._dialling: Socket | None = None
+        self._connecting_socket: Socket | None = None
         self.start()
 
     def configure(self, settings: MailLogSettings) -> None:
@@ -141,7 +141,7 @@ class Exporter(Background):
         self._closed.set()
         self._changed.set()
         self._wake.set()
-        if (sock := self._dialling) is not None:
+        if (sock := self._connecting_socket) is not None:
             sockets.abort(sock)
         self.join()
         self._job.close()
@@ -184,7 +184,7 @@ class Exporter(Background):
         try:
             target = connect(settings, self._device, self._on_socket)
         finally:
-            self._dialling = None
+            self._connecting_socket = None
         try:
             self._sent, self._total = self._position, 0
             self._unconfirmed.clear()
@@ -222,7 +222,7 @@ class Exporter(Background):
             self._resumed = True
 
     def _on_socket(self, sock: Socket) -> None:
-        self._dialling = sock
+        self._connecting_socket = sock
         if self._closed.is_set():
             sockets.abort(sock)
 
@@ -239,7 +239,7 @@ class Exporter(Background):
             if entries := [entry for line in group if (entry := parse(line)) is not None]:
                 self._send(target, entries)
             if len(lines) > 2 * MAILLOG_EXPORT_GROUP:  # a backlog
-                rest = rest_after(time.monotonic() - began, _BACKLOG_SHARE, _LONGEST_REST_SECONDS)
+                rest = rest_after(time.monotonic() - began, _BACKLOG_DUTY_CYCLE, _MAX_PAUSE_SECONDS)
                 self._closed.wait(max(rest, target.least_pause))
         if not self._changed.is_set():
             self._sent = max(self._sent, last)

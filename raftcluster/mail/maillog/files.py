@@ -242,7 +242,7 @@ class Appender:
         if newest is not None and newest.path.stat().st_size < self.settings.file_bytes:
             path = newest.path
         if exists(path):
-            _cut_torn_line(path)
+            _truncate_torn_line(path)
         self._open(path)
         self._needs_new_file = False
         self.retain()
@@ -307,7 +307,7 @@ def _locate(descriptor: int, after: int) -> int:
     return low
 
 
-def _cut_torn_line(path: Path) -> None:
+def _truncate_torn_line(path: Path) -> None:
     with path.open("r+b") as file:
         ends = (begin + block.rfind(b"\n") + 1 for begin, block in _blocks_backwards(file) if b"\n" in block)
         whole = next(ends, 0)

@@ -50,7 +50,7 @@ _ACTION_BYTES: Final = 63
 """Maximum length of `act` in CEF's dictionary."""
 _REPORTER_BYTES: Final = 100
 """Maximum length of `dvchost` in CEF's dictionary."""
-_KEPT_PARTS: Final = 256
+_CACHE_SIZE: Final = 256
 """Size of the LRU caches of recurring message parts, which depend on the node, category, action and source."""
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 """Prefix of an IPv4-mapped IPv6 address, whose last four bytes are the IPv4 address."""
@@ -220,7 +220,7 @@ def cef_line(entry: MailLogEntry, device: Device) -> str:
     return _cef_header(device, entry.category, entry.action) + extension
 
 
-@lru_cache(maxsize=_KEPT_PARTS)
+@lru_cache(maxsize=_CACHE_SIZE)
 def _cef_header(device: Device, category: str, action: str) -> str:
     _, signature, name, severity = kind(category, action)
     fields = ("raftcluster", "raftcluster", device.version, signature, name, str(severity))
@@ -254,7 +254,7 @@ def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
     )
 
 
-@lru_cache(maxsize=_KEPT_PARTS)
+@lru_cache(maxsize=_CACHE_SIZE)
 def _recurring_pairs(device: Device, category: str, action: str, source: str, limit: int) -> tuple[str, str, str, str]:
     """Return the CEF key=value pairs that many entries share, as four strings for `_extension` to insert."""
 
@@ -301,7 +301,7 @@ def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
         text = data[:value_bytes].decode("utf-8", "ignore")
     if text.isprintable():
         return text
-    return "".join(sign if sign.isprintable() or sign in "\r\n" else "?" for sign in text)
+    return "".join(char if char.isprintable() or char in "\r\n" else "?" for char in text)
 
 
 # ---- syslog
@@ -325,12 +325,12 @@ _stamp: Final = lru_cache(maxsize=1)(iso_time)
 """Cached `iso_time`. Entries for mails that were checked together have the same time."""
 
 
-@lru_cache(maxsize=_KEPT_PARTS)
+@lru_cache(maxsize=_CACHE_SIZE)
 def _recurring_fields(device: Device, category: str, action: str) -> tuple[str, str, str, str]:
     """Return a syslog message's priority, host, MSGID, and the parameters that identify the node and the cluster."""
     own = kind(category, action)
     priority = SYSLOG_FACILITY * 8 + SEVERITIES[own.event.severity]
-    host = "".join(sign for sign in device.node if "!" <= sign <= "~")[:_HOST_CHARACTERS] or "-"
+    host = "".join(char for char in device.node if "!" <= char <= "~")[:_HOST_CHARACTERS] or "-"
     node = escaped(_printable(device.node_id))
     cluster = escaped(_printable(device.cluster_id))
     return str(priority), host, own.signature, f'node="{node}" cluster="{cluster}"'

@@ -144,7 +144,7 @@ class MergedLog:
         self._since, self._follow, self._closing = since, follow, closing
         self._created_at = time.time()
         # Time of the last successful call of `new_sources`.
-        self._looked_at = self._created_at
+        self._members_listed_at = self._created_at
         self._closed = threading.Event()
         self._notices: deque[Notice] = deque()
         # Pages by node name. None follows the last page of existing entries.
@@ -188,16 +188,16 @@ class MergedLog:
         for name, source in sources.items():
             since = self._created_at if self._since is None else self._since
             if name in self._channels:  # A host that rejoined may still have entries that were already read.
-                since = max(since, self._looked_at)
+                since = max(since, self._members_listed_at)
             self._start(name, source, 0, since)
-        self._looked_at = now
+        self._members_listed_at = now
 
-    def _is_over(self) -> bool:
+    def _is_stopped(self) -> bool:
         return self._closed.is_set() or self._closing.is_set()
 
     def _batches(self) -> Iterator[LineBatch]:
         yield from self._batched(heapq.merge(*map(self._existing, self._channels.values()), key=_time))
-        while self._follow and not self._closed.wait(HOLD_SECONDS) and not self._is_over():
+        while self._follow and not self._closed.wait(HOLD_SECONDS) and not self._is_stopped():
             self._follow_new_nodes()
             if (lines := sorted(self._new_entries(), key=_time)) or self._notices:
                 yield from self._batched(lines)
@@ -218,7 +218,7 @@ class MergedLog:
         return [self._notices.popleft() for _ in range(len(self._notices))]
 
     def _existing(self, channel: Queue[list[_Line] | None]) -> Iterator[_Line]:
-        while not self._is_over():
+        while not self._is_stopped():
             try:
                 page = channel.get(timeout=HOLD_SECONDS)
             except Empty:
@@ -247,7 +247,7 @@ class MergedLog:
     def _read(self, name: str, source: Source, after: int, since: float) -> None:
         prefix = f"{name}\t".encode()
         is_live = is_silent = False
-        while not self._is_over():
+        while not self._is_stopped():
             try:
                 lines, after, end, _ = source(after, since, WAIT_SECONDS if is_live else 0.0)
             except RaftclusterError as error:
@@ -278,7 +278,7 @@ class MergedLog:
 
     def _put(self, name: str, page: list[_Line] | None) -> bool:
         """Queue a page from node `name`, waiting for space. Return False if the iteration is over."""
-        while not self._is_over():
+        while not self._is_stopped():
             try:
                 self._channels[name].put(page, timeout=HOLD_SECONDS)
             except Full:

@@ -74,4 +74,4 @@ def _head(node: str, entry: MailLogEntry, program: str) -> str:
 
 
 def _word(text: str) -> str:
-    return "".join(sign if sign.isprintable() and sign not in " <>" else "?" for sign in text[:_WORD_CHARACTERS])
+    return "".join(char if char.isprintable() and char not in " <>" else "?" for char in text[:_WORD_CHARACTERS])

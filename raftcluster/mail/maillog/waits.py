@@ -106,7 +106,7 @@ class OpenWaits:
             return None
         pool = pool_of(entry.client_name, entry.client)
         origins = [pool, _network(entry.client)] if pool else [_network(entry.client)]
-        wait = _continued(self._by_envelope.get(envelope, []), entry, pool, origins)
+        wait = _find_wait(self._by_envelope.get(envelope, []), entry, pool, origins)
         if wait is not None:
             self._remove(wait)
         elif entry.action in DEFERRALS:
@@ -142,7 +142,7 @@ def is_retry_overdue(last_attempt: float, now: float) -> bool:
     return now - last_attempt >= RETRY_HOURS * 3_600
 
 
-def _continued(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: list[str]) -> MailWait | None:
+def _find_wait(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: list[str]) -> MailWait | None:
     """Return the latest wait that the entry belongs to, by the three rules in the module's docstring."""
     waits = waits[-REPORT_ORIGINS:]
     found = [each for each in waits if any(origin in each.origins for origin in origins)]

@@ -76,8 +76,8 @@ def greylist_report(
             figures.add_wait(wait)
         if entry.time > until + 3 * SILENCE_SECONDS:  # Mail servers give up after five days.
             break
-    for unended in waits:
-        figures.add_wait(unended)
+    for open_wait in waits:
+        figures.add_wait(open_wait)
     figures.has_overflowed |= waits.has_overflowed
     return figures.values()
 

@@ -175,4 +175,4 @@ def _shown(text: str) -> str:
     """
     if len(text) > CELL_CHARACTERS:
         text = f"{text[: CELL_CHARACTERS // 2]}...{text[-CELL_CHARACTERS // 2 :]}"
-    return "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in text)
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
