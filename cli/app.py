@@ -88,7 +88,7 @@ def _load_service_app(keys: tuple[str, ...]) -> dict[str, Any]:
     except (Rejected, OSError, ValueError) as error:
         # The service may run with different permissions or a different PYTHONPATH. A command that needs the classes
         # will report that they are missing.
-        progress(f"warning: going on without the service's program {app!r}: {error}")
+        progress(f"warning: continuing without the service's program {app!r}: {error}")
         return {}
 
 
@@ -99,7 +99,7 @@ def _attribute(module: ModuleType, name: str) -> object:
     classes = {key: value for key, value in public.items() if inspect.isclass(value)}
     own_classes = [key for key, kind in classes.items() if kind.__module__ == module.__name__ and _is_loadable(kind)]
     meant = difflib.get_close_matches(name, public, 1) or own_classes
-    remedy = f"is {' or '.join(meant)} meant?" if meant else f"at the top level of the module, {_FORMS}"
+    remedy = f"did you mean {' or '.join(meant)}?" if meant else f"at the top level of the module, {_FORMS}"
     # Name the file, because an installed module may have shadowed the user's module of the same name.
     origin = getattr(module, "__file__", None) or "no file"
     raise Rejected(f"--app: the module {module.__name__} ({origin}) has no {name}", subject="app", remedy=remedy)
@@ -117,7 +117,9 @@ def _validate_app_dict(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]
         if key != "product" and not isinstance(value, list | tuple):
             raise Rejected(f"--app {app} has {value!r:.80} as its {key}", subject="app", remedy="give a list")
     if not all(isinstance(each, str) for each in arguments.get("features", ())):
-        raise Rejected(f"--app {app} has a feature that is no text", subject="app", remedy="list the features' names")
+        raise Rejected(
+            f"--app {app} has a feature that is not a string", subject="app", remedy="list the features' names"
+        )
     return dict(arguments)
 
 
@@ -153,13 +155,15 @@ def _instantiate(app: str, kind: type) -> object:
     try:
         return kind()
     except Exception as error:
-        text = f"--app {app}: {kind.__name__}() raises {type(error).__name__}: {error}"
-        raise Rejected(text, subject="app", remedy="make the instance in the module, and name that") from error
+        text = f"--app {app}: {kind.__name__}() raised {type(error).__name__}: {error}"
+        raise Rejected(text, subject="app", remedy="create the instance in the module, and pass its name") from error
 
 
 def _unusable_error(app: str, found: object) -> Rejected:
     if inspect.isfunction(found):
-        remedy = f"--app calls no function: write `app = {found.__name__}()` in the module, and name that"
+        remedy = f"--app does not call functions: write `app = {found.__name__}()` in the module, and name `app`"
         return Rejected(f"--app {app} names the function {found.__name__}", subject="app", remedy=remedy)
     what = f"the class {found.__name__}" if inspect.isclass(found) else f"an object of type {type(found).__name__}"
-    return Rejected(f"--app {app} names {what}, which is no state machine or extension", subject="app", remedy=_FORMS)
+    return Rejected(
+        f"--app {app} names {what}, which is not a state machine or extension", subject="app", remedy=_FORMS
+    )

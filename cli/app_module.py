@@ -47,7 +47,7 @@ def _import_file(place: str) -> ModuleType:
     try:
         file.open("rb").close()
     except OSError as error:
-        remedy = "check the path and its rights; the systemd service needs an absolute one outside the home directories"
+        remedy = "check the path and permissions; the systemd service needs an absolute path outside home directories"
         raise _refusal(f"{file} cannot be read: {error.strerror}", remedy) from None
     words = [] if file.stem == "__init__" else [file.stem]
     folder = file.parent
@@ -77,16 +77,16 @@ def _import(name: str) -> ModuleType:
         with redirect_stdout(sys.stderr):  # Keep the module's prints out of --json output.
             return import_module(name)
     except SystemExit as error:
-        remedy = 'put what it does as a script below `if __name__ == "__main__":`'
-        raise _refusal(f"{name} ends the process when it is imported", remedy) from error
+        remedy = 'move its script code under `if __name__ == "__main__":`'
+        raise _refusal(f"{name} exits the process when it is imported", remedy) from error
     except Exception as error:
         remedy = "correct it; the traceback is above"
         if isinstance(error, ModuleNotFoundError) and error.name:
             if f"{name}.".startswith(f"{error.name}."):
                 raise _not_found(name) from error
-            remedy = f"install what it needs for {sys.executable}, which runs this command"
+            remedy = f"install its dependencies for {sys.executable}, which runs this command"
         progress("".join(traceback.format_exception(error)).rstrip())
-        raise _refusal(f"importing {name} raises {type(error).__name__}: {error}", remedy) from error
+        raise _refusal(f"importing {name} raised {type(error).__name__}: {error}", remedy) from error
 
 
 def _not_found(name: str) -> Rejected:
@@ -110,7 +110,9 @@ def _check_only_root_writes(folder: Path) -> None:
             is_protected = each != real and found.st_mode & stat.S_ISVTX
             if found.st_uid != 0 or (is_shared and not is_protected):
                 remedy = "put the program into a folder that only root can change, or run the command as its owner"
-                raise _refusal(f"root does not import from {folder}, because another user can change {each}", remedy)
+                raise _refusal(
+                    f"refusing to import as root from {folder}, because another user can change {each}", remedy
+                )
 
 
 def _code_in(folder: Path, seen: set[str]) -> Iterator[Path]:

@@ -62,7 +62,9 @@ def backup() -> None:
     is_flag=True,
     help="Back up this node's copy of the data, which may be out of date. Works without a quorum.",
 )
-@click.option("--with-mail", is_flag=True, help="Include the held messages. Those that this host lacks are fetched.")
+@click.option(
+    "--with-mail", is_flag=True, help="Include the held messages. Any that this host lacks are fetched from others."
+)
 def write(file: Path, local: bool, with_mail: bool) -> None:
     """Write a backup of the replicated state to FILE.
 
@@ -79,15 +81,17 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
         _warn_about_omitted_mail(found)
         return
     if output.is_json() or sys.stdout.isatty():
-        raise click.UsageError("a backup to standard output needs a pipe or a file there, and no --json")
+        raise click.UsageError("a backup cannot be written to a terminal, or to standard output with --json")
     try:
         for piece in control().stream("backup", local=local, with_mail=with_mail):
             output.raw(piece)
     except raftcluster.OutcomeUnknown as error:
-        raise raftcluster.Unavailable("the node disconnected, so the backup is cut", remedy="try again") from error
+        raise raftcluster.Unavailable(
+            "the node disconnected, so the backup is truncated", remedy="try again"
+        ) from error
     except OSError as error:
         raise raftcluster.Refusal(
-            f"standard output: {error.strerror}", remedy="the backup is cut; try again"
+            f"standard output: {error.strerror}", remedy="the backup is truncated; try again"
         ) from error
     if not with_mail:
         _warn_about_held_mail("`backup --with-mail`")
@@ -111,7 +115,7 @@ def _warn_about_omitted_mail(found: dict[str, Any]) -> None:
         if count:
             progress(_without_mail(count, "`backup --with-mail`"))
     elif others := count - held["saved"] - held["removed"] - held["missing"]:
-        progress(f"warning: the backup lacks the held messages that an embedding program keeps itself: {others}")
+        progress(f"warning: the backup omits held messages that an embedding program stores itself: {others}")
 
 
 def _without_mail(count: int, remedy: str) -> str:
@@ -158,17 +162,17 @@ def verify(file: Path) -> None:
     output.result(found, _show_summary)
     _warn_about_omitted_mail(found)
     if missing := _describe_missing(summary):
-        fail(raftcluster.BackupIncomplete(f"{file} can be restored, but {missing}", remedy="--json names more"))
+        fail(raftcluster.BackupIncomplete(f"{file} can be restored, but {missing}", remedy="use --json for details"))
 
 
 @backup.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False, readable=False), required=False)
-@click.option("--every", type=Duration(), help="Time between two backups.", show_default="as before, or 1d")
-@click.option("--keep", type=int, help="Number of backups that are kept.", show_default="as before, or 7")
+@click.option("--every", type=Duration(), help="Interval between backups.", show_default="as before, or 1d")
+@click.option("--keep", type=int, help="Number of backups to keep.", show_default="as before, or 7")
 @click.option(
     "--with-mail/--without-mail", default=None, help="Include the held messages.", show_default="as before, or without"
 )
-@click.option("--off", is_flag=True, help="End the schedule. The files stay.")
+@click.option("--off", is_flag=True, help="Cancel the schedule. Existing backups are kept.")
 def schedule(folder: Path | None, every: float | None, keep: int | None, with_mail: bool | None, off: bool) -> None:
     """Schedule regular backups to FOLDER on this node. Without arguments, show the schedule and its files."""
     given: dict[str, Any] = {
@@ -179,7 +183,7 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
     }
     changes = {name: value for name, value in given.items() if value is not None}
     if off and changes:
-        raise click.UsageError("--off takes no FOLDER, --every or --keep, and no choice about mail")
+        raise click.UsageError("--off cannot be combined with FOLDER, --every, --keep, --with-mail or --without-mail")
     if off:
         control().backups.cancel()
     found: dict[str, Any] = dict(control().backups.status())
@@ -187,7 +191,7 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
         raise click.UsageError("there is no schedule yet: name a FOLDER")
     if changes:
         found = dict(control().backups.schedule(**{name: found[name] for name in given if name in found} | changes))
-    output.result(found, _show_schedule if found else "this node writes no backups by schedule")
+    output.result(found, _show_schedule if found else "this node has no backup schedule")
     if found and not found.get("with_mail"):
         _warn_about_held_mail("`backup schedule --with-mail`")
 
@@ -212,7 +216,7 @@ def _show_summary(found: dict[str, Any]) -> None:
 @click.option(
     "--today",
     metavar="YYYY-MM-DD",
-    help="Confirm this host's clock with today's date. Cluster time then begins at the clock, not at the backup's.",
+    help="Confirm this host's clock with today's date. Cluster time then starts from the clock, not the backup.",
 )
 @reason_option
 def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, today: str | None, reason: str) -> None:
@@ -241,8 +245,8 @@ def restore(file: Path, app: str | None, new: dict[str, Any], name: str | None, 
         )
     keys = ", the mail log's export and other keys" if done.mail else " and the keys"
     progress(
-        "a backup has no settings of single hosts: "
-        f"set the schedule of backups (`backup schedule`){keys} below local/ again"
+        "a backup does not include per-host settings: "
+        f"set the backup schedule (`backup schedule`){keys} under local/ again"
     )
     _warn_about_omitted_mail(asdict(done.backup))
     if missing := _describe_missing(done.backup):
@@ -268,8 +272,8 @@ def _show_preview(preview: dict[str, Any]) -> None:
     "--force",
     is_flag=True,
     help=(
-        "Recover even if a running member has later changes or was recovered already, "
-        "or a majority runs and stays a separate cluster."
+        "Recover even if a running member has later changes or was already recovered, "
+        "or a majority is running and would remain a separate cluster."
     ),
 )
 @app_option
@@ -300,10 +304,10 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
     if others:
         others.append(f"a host that has lost its data directory runs raftcluster join ADDRESS{as_typed(app)} instead")
         others.append(
-            f"keep {', '.join(done.removed)} from starting until then: "
+            f"do not start {', '.join(done.removed)} until then: "
             f"hosts that cannot reach {done.node} may continue the old cluster, and what they accept there is lost"
         )
-        others.append("a host with RAFTCLUSTER_PEERS that has lost its data joins by itself")
+        others.append("a host with RAFTCLUSTER_PEERS that has lost its data joins automatically")
     if done.possible_loss:
         progress(f"warning: {done.possible_loss}")
     output.result(asdict(done), "\n".join([begun, *others]))

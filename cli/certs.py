@@ -52,7 +52,7 @@ def show() -> None:
 @click.option(
     "--exclude", multiple=True, metavar="NAME", help="Do not wait for this member, which is down. Repeatable."
 )
-@click.option("--no-wait", is_flag=True, help="Return at once; `certs` shows the progress.")
+@click.option("--no-wait", is_flag=True, help="Return immediately; `certs` shows the progress.")
 @reason_option
 def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) -> None:
     """Renew the root certificate and the keys of all nodes.

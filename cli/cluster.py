@@ -307,7 +307,7 @@ def _show_status(status: NodeStatus) -> None:
         "node": f"{status['name']} ({status['id']})",
         "cluster": status["cluster_id"],
         "role": status["role"],
-        "leader": leader or "none: no quorum, or an election is under way",
+        "leader": leader or "none: no quorum, or an election is in progress",
         "preferred": ", ".join(status.get("preferred", ())),
         "term": status["term"],
         "applied": f"{status['applied_index']} of {status['commit_index']} committed",

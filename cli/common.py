@@ -89,7 +89,7 @@ class Commands(click.Group):
             return super().invoke(ctx)
         except RaftclusterError as error:
             # CLI users have no request id to retry with.
-            error.remedy = error.remedy.replace(SAME_ID, "the change may have been made: check before you repeat it")
+            error.remedy = error.remedy.replace(SAME_ID, "the change may have been made: check before retrying")
             if output.is_json():
                 output.as_json({"error": error.as_dict() | ctx.meta.get(ERROR_KEYS, {})})
             fail(error)

@@ -42,16 +42,16 @@ _JSON_START = re.compile(
 Does not match `[section]`, `[192.0.2.1]:25` or `{name}`.
 """
 _FILE = re.compile(r"(?:nodes/[^/]+/)?files/")
-_VALUE_LIMIT = f"a value has at most {config_limits.CONFIG_VALUE_BYTES} bytes"
+_VALUE_LIMIT = f"a value is limited to {config_limits.CONFIG_VALUE_BYTES} bytes"
 
 node_option = click.option(
     "--node", metavar="NAME", type=plain_name, help="Change only the override for the node NAME."
 )
 local_option = click.option(
-    "--local", "is_local", is_flag=True, help="Change a key below local/, which only this node has."
+    "--local", "is_local", is_flag=True, help="Change a key under local/, which exists only on this node."
 )
 prefix_argument = click.argument("prefix", default="")
-prefix_option = click.option("--prefix", default="", help="Only keys that begin with this.")
+prefix_option = click.option("--prefix", default="", help="Only keys that start with this prefix.")
 
 
 class Moment(Time):
@@ -93,8 +93,10 @@ def config() -> None:
 @click.option(
     "--node", metavar="NAME", type=plain_name, help="Show the value on the node NAME.", show_default="this node"
 )
-@click.option("--cluster", is_flag=True, help="Show the cluster's value, ignoring overrides of nodes.")
-@click.option("--raw", is_flag=True, help="Add no newline, so that `set --text --file` would store the same text.")
+@click.option("--cluster", is_flag=True, help="Show the cluster's value, ignoring per-node overrides.")
+@click.option(
+    "--raw", is_flag=True, help="Do not add a newline, so that `set --text --file` would store the same text."
+)
 def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     """Print the value of KEY.
 
@@ -157,7 +159,7 @@ def set_(
         parsed = _to_registered_type(key, value, parsed)
     try:
         if if_needed and raftcluster.has_value(control(), key, parsed, node, is_local=is_local):
-            output.no_change({"key": key}, f"{key} has that value")
+            output.no_change({"key": key}, f"{key} already has that value")
             return
         if is_local:
             control().config.set_local(key, parsed)
@@ -199,7 +201,9 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
         return verbatim if is_verbatim else to_text(content)
     text = to_text(content)
     if not text or "\0" in text or "\ufffd" in text:
-        raise raftcluster.Rejected(f"{name} holds no text in a known encoding", subject=name, remedy="save it as UTF-8")
+        raise raftcluster.Rejected(
+            f"{name} does not contain text in a known encoding", subject=name, remedy="save it as UTF-8"
+        )
     if b"\0" not in content:
         output.echo(f"{name} is not UTF-8 and was read as Windows-1252; check the value with `config get`", err=True)
     return text
@@ -365,7 +369,7 @@ def unregister(prefix: str) -> None:
     """
     version = control().config.unregister(prefix)
     output.result(
-        {"prefix": prefix, "version": version}, f"the next program that starts registers its type for {prefix}"
+        {"prefix": prefix, "version": version}, f"the next program that starts will register its type for {prefix}"
     )
 
 
@@ -380,7 +384,7 @@ def keys(prefix: str) -> None:
 
 @config.command()
 @prefix_argument
-@click.option("--since", type=int, help="Begin with the changes after this revision.")
+@click.option("--since", type=int, help="Start with the changes after this revision.")
 def watch(prefix: str, since: int | None) -> None:
     """Print changes as they happen, until interrupted. Only keys that start with PREFIX are shown."""
     until_interrupted()

@@ -20,7 +20,7 @@ from raftcluster.lifecycle import teardown_watch
 @click.command(cls=Command)
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
 @click.option("--every-node", is_flag=True, help="Required if there are other members: their data is deleted too.")
-@click.option("--keep-software", is_flag=True, help="Keep the program that `push` or `setup` has installed.")
+@click.option("--keep-software", is_flag=True, help="Keep the program that `push` or `setup` installed.")
 @click.option("--dry-run", is_flag=True, help="Print the steps for each node and change nothing.")
 @click.option(
     "--tombstone",
@@ -47,7 +47,7 @@ def destroy(
     """
     if tombstone is not None:
         event_id = _apply_tombstone(
-            read_limited(tombstone, limits.CARRIED_BYTES, "name the tombstone that `destroy` has kept")
+            read_limited(tombstone, limits.CARRIED_BYTES, "specify the tombstone file that `destroy` saved")
         )
         _wait_for_removal()
         output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")

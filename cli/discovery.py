@@ -26,7 +26,7 @@ source_options = options(
         "--provider",
         "providers",
         multiple=True,
-        help="Use only this source: pacemaker, keepalived, mx, srv, or one of another package. Repeatable.",
+        help="Use only this source: pacemaker, keepalived, mx, srv, or one from another package. Repeatable.",
         show_default="all that are installed",
     ),
     click.option(
@@ -119,7 +119,7 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
         click.option(
             "--identity",
             type=click.Path(path_type=Path, exists=True, dir_okay=False),
-            help="File of the private key to log in with.",
+            help="Private key file to log in with.",
             show_default="those of ssh and its agent",
         ),
         click.option(
@@ -234,6 +234,6 @@ def _is_confirmed(found: raftcluster.Survey) -> bool:
         return True
     names = ", ".join(each.name for each in found.wanted)
     if not sys.stdin.isatty():
-        progress(f"no host was taken; to take {names}, add --yes")
+        progress(f"no hosts were selected; to use {names}, add --yes")
         return False
-    return click.confirm(f"Take {names}?", err=True)
+    return click.confirm(f"Use {names}?", err=True)

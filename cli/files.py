@@ -21,10 +21,10 @@ from raftcluster.mail.files import limits as files_limits
 _MAX_WARNINGS = 10
 """Maximum number of suspicious lines to warn about per change."""
 _RESULT_NOTES = {
-    "late": "it has not answered in time; see `raftcluster files list`",
-    "down": "it catches up when it is back",
+    "late": "it did not answer in time; see `raftcluster files list`",
+    "down": "it will catch up when it is back",
     "no folder": "it runs without --files",
-    "own version": "it has one that was put with --node",
+    "own version": "it has its own version, set with --node",
     "left over": "delete it there when no program reads it",
 }
 
@@ -34,10 +34,10 @@ node_option = click.option(
 force_option = click.option(
     "--force",
     is_flag=True,
-    help="Accept the file even if it is empty, lost half its lines or keys, or has doubtful lines or secrets.",
+    help="Accept the file even if it is empty, lost half its lines or keys, or has suspicious lines or secrets.",
 )
 wait_option = click.option(
-    "--wait", type=Duration(), default="10s", show_default=True, help="Time to wait for the result of each host."
+    "--wait", type=Duration(), default="10s", show_default=True, help="Time to wait for each host's result."
 )
 change_options = options(node_option, reason_option, wait_option)
 _show_files = output.records("name", "node", "compressed", "revision", "time", "author", "reason")
@@ -97,7 +97,7 @@ def edit(name: str, **how: Any) -> None:
             raise
         Path(path).unlink(missing_ok=True)
         if isinstance(error, click.ClickException):
-            raise click.ClickException(f"{error.message} (name an editor in $EDITOR)") from None
+            raise click.ClickException(f"{error.message} (set $EDITOR to choose an editor)") from None
         raise
     Path(path).unlink()
     _report(_results(name, change, how))
@@ -190,7 +190,7 @@ def rollback(moment: float, name: str, reason: str, wait: float) -> None:
 
 
 def _read(name: str, file: BinaryIO, *, force: bool) -> str:
-    content = read_limited(file, files_limits.FILE_BYTES, "split it: Postfix takes a list of tables")
+    content = read_limited(file, files_limits.FILE_BYTES, "split it: Postfix accepts a list of tables")
     return control().files.prepare(name, content, force=force)
 
 
@@ -212,7 +212,7 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
     for doubt in doubts[:_MAX_WARNINGS]:
         output.echo(f"warning: {doubt}", err=True)
     if len(doubts) > _MAX_WARNINGS:
-        output.echo(f"warning: {len(doubts) - _MAX_WARNINGS} more lines are doubtful", err=True)
+        output.echo(f"warning: {len(doubts) - _MAX_WARNINGS} more lines are suspicious", err=True)
     return change
 
 
@@ -243,11 +243,13 @@ def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored")
     output.result(result, show if changes else "nothing has changed since")
     for change in changes:
         if verb != "removed" and all(each["result"] == "no folder" for each in change["hosts"]):
-            remedy = "start the nodes with --files or RAFTCLUSTER_FILES; they then write it"
-            fail(RaftclusterError(f"{change['name']} is written on no host", subject=change["name"], remedy=remedy))
+            remedy = "start the nodes with --files or RAFTCLUSTER_FILES; they will then write it"
+            fail(
+                RaftclusterError(f"{change['name']} was not written on any host", subject=change["name"], remedy=remedy)
+            )
         if failed := [each["node"] for each in change["hosts"] if each["result"] in ("failed", "late")]:
-            name, remedy = change["name"], "a host keeps its former file until the cause is corrected"
-            fail(RaftclusterError(f"{name} is not written on {', '.join(failed)}", subject=name, remedy=remedy))
+            name, remedy = change["name"], "a host keeps its previous file until the cause is fixed"
+            fail(RaftclusterError(f"{name} was not written on {', '.join(failed)}", subject=name, remedy=remedy))
 
 
 def _folder_cells(host: dict[str, Any], stored: list[dict[str, Any]]) -> list[object]:

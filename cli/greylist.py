@@ -99,7 +99,7 @@ def stats() -> None:
         ),
     )
     if not output.is_json():
-        progress("records counts all that is stored: also forgotten triplets, until they would have expired")
+        progress("the records count includes forgotten triplets, until they would have expired")
 
 
 @greylist.command()
@@ -155,7 +155,7 @@ def learn(logs: tuple[BufferedReader, ...]) -> None:
         try:
             count += control().greylist.correspondents.load(GzipFile(fileobj=log) if log.name.endswith(".gz") else log)
         except (BadGzipFile, EOFError, zlib.error) as error:
-            raise click.BadParameter(f"{log.name} is damaged, and was read up to there: {error}") from error
+            raise click.BadParameter(f"{log.name} is damaged, and was read only up to the damage: {error}") from error
     none = "no outgoing mail was found: give a log with the lines of Postfix's pickup, qmgr and smtp"
     output.result({"correspondents": count}, f"correspondents stored or renewed: {count}" if count else none)
 
@@ -173,7 +173,7 @@ def list_(limit: int | None, **selection: Any) -> None:
 
     def page(after: str) -> Any:
         if after:
-            report(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets are searched")  # Their keys are hashes.
+            report(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets searched")  # Their keys are hashes.
         start = time.monotonic()
         shown = control().greylist.records.show(after=after, look_at=_SCAN_LIMIT, **selection)
         if shown["next"]:  # Throttle, so that few checks have to wait behind a page.
@@ -203,7 +203,7 @@ def forget(reason: str, **selection: Any) -> None:
     found: Any = None
     try:
         for found in records.forgetting(author=author(), reason=reason, **selection):
-            report(f"{found.pop('searched'):.0%} of the triplets are searched, and {found['forgotten']} are forgotten")
+            report(f"{found.pop('searched'):.0%} of the triplets searched, {found['forgotten']} forgotten")
     except NodeTooOld:
         found = records.forget(author=author(), reason=reason, **selection)
     output.result(found, f"{found['forgotten']} triplets forgotten: {found['named']}")
@@ -233,11 +233,11 @@ def export(form: Literal["jsonl", "csv"], file: Path) -> None:
         while piece := list(islice(lines, _EXPORT_LINES)):
             count += len(piece)
             yield "".join(piece).encode("utf-8", "surrogateescape")
-            report(f"{count} triplets are written")
+            report(f"{count} triplets written")
 
     if str(file) == "-":
         if output.is_json():
-            raise click.UsageError("an export to standard output takes no --json")
+            raise click.UsageError("--json cannot be used when exporting to standard output")
         for piece in content():
             output.raw(piece)
         return

@@ -100,7 +100,7 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
 
     revision = _change_if_needed(add_all, needed) if if_needed else add_all(patterns)
     if revision is None:
-        output.no_change({}, "the entry exists")
+        output.no_change({}, "the entry already exists")
         return
     if warning := raftcluster.list_warning(kind, patterns[0]):
         progress(f"warning: {output.text(warning)}")
@@ -164,15 +164,15 @@ def _to_patterns(kind: str, given: str) -> tuple[str, list[str]]:
     "--about",
     type=click.Choice(["client", "sender", "recipient"], case_sensitive=False),
     help="Whether the lines name clients, senders or recipients.",
-    show_default="as the file's name says, else client",
+    show_default="inferred from the file name, else client",
 )
 @click.option(
     "--effect", type=_EFFECT, help="Effect of lines without an action.", show_default="allow; for recipients opt-out"
 )
 @click.option("--name", help="Name of the file in the cluster.", show_default="its name without the directory")
-@click.option("--sync", is_flag=True, help="Also remove the entries that the file no longer has.")
-@click.option("--watch", is_flag=True, help="Keep running, and repeat --sync whenever a file has changed.")
-@click.option("--dry-run", is_flag=True, help="Report, and change nothing.")
+@click.option("--sync", is_flag=True, help="Also remove entries that are no longer in the file.")
+@click.option("--watch", is_flag=True, help="Keep running, and repeat --sync whenever a file changes.")
+@click.option("--dry-run", is_flag=True, help="Show what would be imported, and change nothing.")
 @reason_option
 def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> None:
     """Import entries from files.
@@ -201,7 +201,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
 def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
     counts = ", ".join(f"{report[what]} {what}" for what in ("added", "changed", "removed"))
     skipped = report["skipped"]
-    output.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} not taken")
+    output.echo(f"{report['name']}: {report['taken']} {report['about']} entries ({counts}), {len(skipped)} skipped")
     for label, lines in (("", skipped), ("warning: ", report["warnings"])):
         for each in lines[:_SKIPPED_LINES]:
             output.echo(output.text(f"  {label}line {each['line']}: {' '.join(each['text'].split())}: {each['why']}"))
@@ -213,7 +213,7 @@ def _show_import(dry_run: bool, report: dict[str, Any]) -> None:
         output.echo(f"  and {report['removed'] - _SKIPPED_LINES} more; --json shows all")
     if report["kept"]:
         output.echo(f"  kept, although no longer in the file: {report['kept']}; --sync removes them")
-        output.echo("  they may come from another host's file of this name; --sync --dry-run names them")
+        output.echo("  they may come from another host's file of this name; --sync --dry-run lists them")
     if dry_run:
         output.echo("  dry run: nothing was changed")
 

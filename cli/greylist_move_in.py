@@ -14,7 +14,7 @@ from raftcluster.cli.common import Command, author, control, reason_option
 _SKIPPED_SHOWN = 20
 _COUNTS = {
     "passed": "triplets that have passed",
-    "waiting": "triplets that wait",
+    "waiting": "triplets that are waiting",
     "inherited": "records without a whole triplet",
     "clients": "client networks with passes",
     "allowed_clients": "  exempt by them",
@@ -33,8 +33,8 @@ _COUNTS = {
     help="File with the other greylister's options.",
     show_default="this host's",
 )
-@click.option("--keep-settings", is_flag=True, help="Take records and whitelists, but no options.")
-@click.option("--dry-run", is_flag=True, help="Show what would be taken, and change nothing.")
+@click.option("--keep-settings", is_flag=True, help="Import records and whitelists, but not options.")
+@click.option("--dry-run", is_flag=True, help="Show what would be imported, and change nothing.")
 @reason_option
 def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
     """Import the data and options of another greylister.
@@ -63,7 +63,7 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
     output.echo(f"Read {output.text(found['sources'])}.\n")
     counts = [[title, found[name]] for name, title in _COUNTS.items() if found[name]]
     counts += [[f"entries of {each['file']}", each["entries"]] for each in found["lists"]]
-    output.table(["would be taken" if found["dry_run"] else "taken", "number"], counts)
+    output.table(["would be imported" if found["dry_run"] else "imported", "number"], counts)
     if found["settings"]:
         output.echo()
         titles = ["setting", found["predecessor"], "here before", "here after"]
@@ -71,7 +71,7 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
     skipped = [f"{each['what']}: {each['why']}" for each in found["skipped"][:_SKIPPED_SHOWN]]
     if more := len(found["skipped"]) - len(skipped):
         skipped.append(f"and {more} more; --json shows them")
-    _section("Not taken:", skipped)
+    _section("Not imported:", skipped)
     _section("Note:", found["notes"])
     if found["main_cf"]:  # No indentation: in main.cf, it would continue the previous line.
         output.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))

@@ -16,10 +16,10 @@ PERIOD_SECONDS = 7 * 86_400
 
 
 @click.command(cls=Command)
-@click.option("--since", type=Since(), help="Begin at this age or local time.", show_default="7 days before the end")
+@click.option("--since", type=Since(), help="Start at this age or local time.", show_default="7 days before the end")
 @click.option("--until", type=Since(), help="End at this age or local time.", show_default="now")
 @click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Number of rows in each ranking.")
-@click.option("--local", is_flag=True, help="Read only this node's log. The node need not run.")
+@click.option("--local", is_flag=True, help="Read only this node's log. The node does not have to be running.")
 @click.option(
     "--html",
     is_flag=False,
@@ -43,7 +43,7 @@ def report(
     end = time.time() if until is None else min(until, time.time())
     since = max(0.0, end - PERIOD_SECONDS) if since is None else since
     if since >= end:
-        raise click.UsageError(f"--since has to be before {output.moment(end * 1000)}")
+        raise click.UsageError(f"--since must be before {output.moment(end * 1000)}")
     logs = partial(raftcluster.read_logs, data_directory()) if local else control().logs
     found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
     if html is None:

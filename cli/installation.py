@@ -111,7 +111,7 @@ def _accept(accepted: Sequence[str], host: str, keys: Sequence[raftcluster.HostK
 @click.command(cls=Command)
 @host_options
 @installation_options
-@click.option("--upgrade", is_flag=True, help="Upgrade nodes, one after the other, the leader last.")
+@click.option("--upgrade", is_flag=True, help="Upgrade nodes one at a time, with the leader last.")
 @click.option("--remove", is_flag=True, help="Uninstall the program. Hosts with a node are refused.")
 @click.option("--no-join", is_flag=True, help="Install only; do not let the hosts join this host's cluster.")
 @observer_option
@@ -136,7 +136,7 @@ def push(
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")
     if remove and check:
-        raise click.UsageError("--check cannot preview --remove; leave --check out to uninstall")
+        raise click.UsageError("--check cannot preview --remove; omit --check to uninstall")
     if remove:
         done = raftcluster.uninstall(wanted, way)
     elif upgrade:

@@ -38,7 +38,7 @@ class LogWriter(logging.Handler):
             self._dropped += 1
             return
         if self._dropped:
-            self._lines.put(f"{self._dropped} lines are missing here: standard error did not take them")
+            self._lines.put(f"{self._dropped} log lines were dropped here: standard error was blocked")
             self._dropped = 0
         try:
             self._lines.put(self.format(record))

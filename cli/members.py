@@ -179,7 +179,7 @@ def rename_product(product: str, reason: str) -> None:
     nodes with the old and the new name stay connected.
     """
     control().members.rename_product(product, reason=reason, author=author())
-    output.result({"product": product}, f"the product is {product} now; restart the nodes with that name, one by one")
+    output.result({"product": product}, f"the product is now {product}; restart the nodes with that name, one by one")
 
 
 @members.command()

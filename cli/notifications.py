@@ -34,7 +34,7 @@ def ack(position: int) -> None:
 @click.argument("severity")
 @click.argument("text")
 @click.option(
-    "--key", default="", help="If a notification with this key is still open, count a repetition instead of adding one."
+    "--key", default="", help="If a notification with this key is still open, count a repeat instead of adding another."
 )
 @click.option("--ttl", type=Duration(), default="7d", show_default=True, help="Time until the notification is deleted.")
 @click.option("--payload", help="Additional data. It is parsed as JSON if possible, and otherwise stored as text.")
@@ -46,7 +46,7 @@ def publish(severity: str, text: str, key: str, ttl: float, payload: str | None)
 
 
 @notifications.command()
-@click.option("--since", type=click.IntRange(0), help="Begin after this position.", show_default="the oldest")
+@click.option("--since", type=click.IntRange(0), help="Start after this position.", show_default="the oldest")
 @click.option("--consumer", metavar="NAME", help="Continue where the consumer NAME stopped, on any node.")
 @click.option(
     "--batch",

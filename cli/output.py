@@ -87,7 +87,7 @@ def raw(data: bytes) -> None:
         raise
     except OSError as error:
         problem = f"only {len(data) - len(rest)} of {len(data)} bytes were written: {error.strerror}"
-        raise Refusal(problem, subject="output", remedy="make room there, or write to another place") from error
+        raise Refusal(problem, subject="output", remedy="free up space, or write somewhere else") from error
 
 
 def change(value: Mapping[str, Any], show: str | Callable[[Any], None], *, is_changed: bool = True) -> None:
@@ -260,4 +260,4 @@ def _is_records(value: Any) -> bool:
 def _from_bytes(value: Any) -> str:
     if isinstance(value, bytes):
         return value.hex()
-    raise TypeError(f"{type(value).__name__} has no form in JSON")
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")

@@ -78,7 +78,7 @@ def lines(config_dir: Path | None, **given: Any) -> None:
 def _show_lines(result: dict[str, list[str]]) -> None:
     for line in result["lines"]:
         output.echo(os.fsencode(line))  # Preserve the bytes of the site's values, whatever their encoding.
-    progress("Run `postfix reload` after these commands." if result["lines"] else "Postfix lacks nothing.")
+    progress("Run `postfix reload` after these commands." if result["lines"] else "Postfix needs no changes.")
 
 
 @postfix.command()
@@ -104,7 +104,7 @@ def check(ctx: click.Context, /, config_dir: Path | None, **given: Any) -> None:
         when = (
             f"was last asked at {output.moment(policy['asked_ms'])}"
             if policy["asked_ms"]
-            else "has not been asked since its start"
+            else "has not been asked since it started"
         )
         result["seen"].append(f"The node's policy server {when}.")
     output.result(result, _show_examination)
@@ -120,7 +120,9 @@ def _show_examination(result: dict[str, Any]) -> None:
         if result[key]:
             output.echo("\n  ".join([title, *map(output.text, result[key])]))
     if not result["findings"]:
-        output.echo("Nothing was found in what was seen." if result["has_postfix"] else "This host has no Postfix.")
+        output.echo(
+            "No problems were found in what was examined." if result["has_postfix"] else "This host has no Postfix."
+        )
 
 
 def _status(given: dict[str, Any]) -> Mapping[str, Any] | None:

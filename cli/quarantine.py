@@ -35,7 +35,7 @@ def quarantine() -> None:
 @click.option("--address", help="Only messages with a sender or a recipient that contains this text.")
 @click.option("--subject", help="Only subjects that contain this text.")
 @click.option("--exact", is_flag=True, help="Match whole addresses only, so that ann@ does not find joann@.")
-@click.option("--since", type=Since(), help="Begin at this age or local time: 30m, 7d, 2026-11-24.", show_default="all")
+@click.option("--since", type=Since(), help="Start at this age or local time: 30m, 7d, 2026-11-24.", show_default="all")
 @click.option("--before", type=Since(), help="End at this age or local time.", show_default="now")
 @click.option("--newest", type=click.IntRange(min=1), metavar="N", help="Only the newest N, with the newest first.")
 def list_(newest: int | None, **terms: Any) -> None:
@@ -99,7 +99,7 @@ def _show_message(found: dict[str, Any]) -> None:
 @click.option(
     "--again",
     is_flag=True,
-    help="Release the message even if this recipient has got it before, for example after a bounce.",
+    help="Release the message even if this recipient has already received it, for example after a bounce.",
 )
 @click.option(
     "--alone",
@@ -107,7 +107,7 @@ def _show_message(found: dict[str, Any]) -> None:
     help="Release the message even without a quorum. Another host may then release it a second time.",
 )
 @upkeep.selection_options
-@click.option("--malware", is_flag=True, help="Include malware among many messages, and do not warn of a single one.")
+@click.option("--malware", is_flag=True, help="Include malware in bulk releases; skip the single-message warning.")
 def release(
     id: str | None,
     number: tuple[str, ...],
@@ -167,7 +167,7 @@ def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -
             done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, again=again))
     except Rejected as error:
         if error.code == "quarantine-delivered":
-            error.message = f"it was handed to Postfix already, so {error.message}"
+            error.message = f"it was already handed to Postfix, so {error.message}"
             error.remedy = "if Postfix's log shows that it has not arrived, release it with --again"
         raise
     except OutcomeUnknown as error:
@@ -187,7 +187,7 @@ def export(id: str) -> None:
     """
     if sys.stdout.isatty() and not output.is_json():
         raise Rejected(
-            "a message is not written to a terminal, which would obey control characters in it",
+            "refusing to write a message to a terminal, which would interpret its control characters",
             subject=id,
             remedy="add `> message.eml` or `| less`",
         )

@@ -81,7 +81,7 @@ def _confirm_losses(present: Mapping[str, Any], future: Mapping[str, Any], yes: 
     if (cutoff := upkeep.expiry_cutoff(quarantine, present, future)) is not None:
         _confirm(f"remove all mail that was held before {output.moment(cutoff)}", yes)
     if surplus := upkeep.messages_to_evict(quarantine, present, future):
-        _confirm(f"let the oldest {_messages(surplus)} give way as new mail arrives", yes)
+        _confirm(f"evict the oldest {_messages(surplus)} as new mail arrives", yes)
 
 
 def _show_settings(values: Mapping[str, Any]) -> None:
@@ -111,7 +111,7 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
     if shared:
         progress(f"left out, because other recipients would lose them too: {_messages(shared)}")
     if ids:
-        _confirm(f"discard {_messages(len(ids))} for good", yes)
+        _confirm(f"discard {_messages(len(ids))} permanently", yes)
     discarded, claimed = upkeep.discard_in_steps(quarantine, ids, author=author(), reason=_describe(terms))
     if claimed:
         progress(f"left out, because they are being released: {', '.join(claimed)}")
@@ -160,7 +160,7 @@ def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
     found = list(pages(partial(control().quarantine.select, **terms), "messages"))
     if not found and ("sender" in terms or "recipient" in terms):
         progress(
-            "no held mail fits: only the envelope counts here, as `show ID` has it,"
+            "no held mail matches: only the envelope is searched here, as `show ID` prints it,"
             " while `list` also finds the From header and aliases"
         )
     return found
@@ -180,7 +180,7 @@ def _messages(count: int) -> str:
 def _confirm(action: str, yes: bool) -> None:
     """Ask the user to confirm `action` unless `yes` is set. Raises `Rejected` if it is not confirmed."""
     with suppress(click.Abort):  # There is no input, as under cron.
-        if yes or click.confirm(f"This would {output.text(action)}. Go on?", err=True):
+        if yes or click.confirm(f"This would {output.text(action)}. Continue?", err=True):
             return
     raise Rejected(
         f"nothing was done; the command would {action}", subject="confirmation", remedy="confirm, or add --yes"

@@ -44,9 +44,9 @@ def audit(limit: int) -> None:
 
 
 @click.command(cls=Command)
-@click.option("--all-nodes", is_flag=True, help="Merge the logs of all members by time. This node has to run.")
+@click.option("--all-nodes", is_flag=True, help="Merge the logs of all members by time. This node must be running.")
 @click.option(
-    "--since", type=Since(), help="Begin at this age or local time: 30m, 2d, 18:30, 2026-11-24.", show_default="all"
+    "--since", type=Since(), help="Start at this age or local time: 30m, 2d, 18:30, 2026-11-24.", show_default="all"
 )
 @click.option(
     "--follow",
@@ -87,7 +87,7 @@ def logs(
     if form and output.is_json():
         raise click.UsageError("give either --format or --json")
     if form == "postgreyreport" and follow:
-        raise click.UsageError("--format postgreyreport needs the log's end: leave out --follow")
+        raise click.UsageError("--format postgreyreport needs the complete log: omit --follow")
     if follow:
         until_interrupted()
     elif since is not None and since > time.time():
@@ -133,7 +133,7 @@ def _with_notices(batches: Iterable[Mapping[str, Any]], silent: set[str]) -> Ite
     for batch in batches:
         for node, reason in batch["notices"]:
             silent.add(node) if reason else silent.discard(node)
-            what = f"does not answer: {output.text(reason)}" if reason else "answers again"
+            what = f"is not responding: {output.text(reason)}" if reason else "is responding again"
             output.echo(f"{output.text(node)} {what}", err=True)
         yield batch
 

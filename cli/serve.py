@@ -33,9 +33,9 @@ _SECTIONS = {
 """The options listed under each heading of `--help`. The remaining options follow under "Other options"."""
 _DETAILS = """\
 An option overrides its variable, and an empty variable counts as unset. The variable of a flag takes yes or no. A
-misspelt variable raises the alarm `variables`.
+misspelled variable raises the alarm `variables`.
 
-At its start, the node prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it
+At startup, the node prints the line for Postfix's main.cf, unless the cluster was created without mail. Before it
 stops, it hands over the leadership if it is the leader. If it is one of two voters, it also gives up its vote until it
 is back.
 """
@@ -121,14 +121,14 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     show_default=True,
     help="Address of the policy server for Postfix: inet:HOST:PORT, unix:/PATH, or none.",
 )
-@_option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answers to Postfix.")
+@_option("--deadline", type=Duration(), default="2s", show_default=True, help="Time limit for answering Postfix.")
 @_option("--workers", type=click.Path(), help="Path of a socket for worker programs.")
 @_option("--workers-group", help="Group that may use the worker socket, in addition to the node's user and root.")
 @_option("--read-group", help="Group that may read the status.")
 @_option("--change-group", help="Group that may also change the configuration and the greylist.")
 @click.option(  # The shell that runs the command handles comments itself.
     "--alarm-command",
-    help="Shell command that one member runs when an alarm begins or ends. It gets the text on standard input.",
+    help="Shell command that one member runs when an alarm is raised or cleared. It gets the text on standard input.",
 )
 @_option(
     "--web",
@@ -167,23 +167,24 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
 @_option(
     "--peers",
     help="Comma-separated list of all voters, each as [NAME=]HOST[:PORT]. Give every host the same list. A host "
-    "with an empty data directory creates their cluster, or joins it.",
+    "with an empty data directory creates the cluster, or joins it.",
 )
 @_option(
-    "--observers", help="Further hosts that join as observers, written like --peers. Give every host the same list."
+    "--observers",
+    help="Additional hosts that join as observers, in the format of --peers. Give every host the same list.",
 )
 @_option(
     "--secret-file",
     metavar="FILE",
-    help="With --peers: file with the secret that all hosts share, of at least 32 random bytes.",
+    help="With --peers: file with the secret that all hosts share (at least 32 random bytes).",
 )
 @_option("--node", help="This host's name in --peers, if the node cannot find its entry by address or host name.")
 @_option(
     "--marks",
     type=click.Path(),
     metavar="DIR",
-    help="With --peers: folder for the file which records that this host was a member. Choose a folder on another "
-    "volume than the data directory.",
+    help="With --peers: folder for the file that records that this host was a member. Choose a folder on a different "
+    "volume from the data directory.",
     show_default="beside the data directory",
 )
 @_option("--no-firewall", is_flag=True, help="Leave the node's port open to all hosts. The node remembers it.")
@@ -202,7 +203,7 @@ def _is_mistyped_command(error: click.UsageError) -> bool:
     "--give-up-vote/--keep-vote",
     default=True,
     show_default=True,
-    help="If there are two voters, give up the vote before a stop, so that the other host can work alone.",
+    help="If there are two voters, give up the vote before stopping, so that the other host can work alone.",
 )
 @_option(
     "--nameserver",

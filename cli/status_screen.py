@@ -30,7 +30,7 @@ def watch_screen(client: Client, first: NodeStatus) -> None:
     try:
         click.echo(_ENTER, nl=False)
         while True:
-            _draw([f"{before['name']} in {before['cluster']}, {time.strftime('%X')} (Ctrl-C ends)", "", *lines])
+            _draw([f"{before['name']} in {before['cluster']}, {time.strftime('%X')} (Ctrl-C to quit)", "", *lines])
             time.sleep(1)
             try:
                 with explaining_errors():
@@ -81,7 +81,7 @@ def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list
     if (policy := status.get("policy")) and seconds:
         earlier = before.get("policy", {})
         rates = [max(0, policy.get(key, 0) - earlier.get(key, 0)) / seconds for key in ("requests", "defer")]
-        lines.append("Postfix       {:.0f} requests, {:.0f} deferrals a second".format(*rates))
+        lines.append("Postfix       {:.0f} requests, {:.0f} deferrals per second".format(*rates))
     return [
         *lines,
         f"log           term {status['term']}, {status['applied_index']} applied of {status['commit_index']} committed",

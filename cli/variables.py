@@ -44,7 +44,7 @@ def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> l
     the option names of `serve`.
     """
     misspellings = find_misspellings(environment, options)
-    findings = [f"{variable} is ignored: is {meant} meant?" for variable, meant in misspellings.items()]
+    findings = [f"{variable} is ignored: did you mean {meant}?" for variable, meant in misspellings.items()]
 
     def value_of(name: str) -> str:
         return without_comment(environment.get(PREFIX + name, "")).strip()
@@ -55,8 +55,8 @@ def find_mistakes(environment: Mapping[str, str], options: Collection[str]) -> l
         findings.append(f"{PREFIX}FIREWALL and {PREFIX}NO_FIREWALL are ignored, because both say no: keep one of them.")
     if _BEFORE_JOINED_COMMENT.match(environment.get(f"{PREFIX}ALARM_COMMAND", "")):
         findings.append(
-            f"{PREFIX}ALARM_COMMAND seems to end in a comment, which has become a part of the command: "
-            "put the comment on a line of its own, or the word with the # in quotes."
+            f"{PREFIX}ALARM_COMMAND seems to end in a comment, which has become part of the command: "
+            "put the comment on a line of its own, or quote the word that contains the #."
         )
     return findings
 

@@ -18,7 +18,7 @@ _EXIT_CODES = {each.code: each.exit_code for each in (raftcluster.Damaged, raftc
 
 
 @click.command(cls=Command)
-@click.option("--within", type=Duration(), show_default="none, while it advances", help="Time limit.")
+@click.option("--within", type=Duration(), show_default="none, as long as it makes progress", help="Time limit.")
 @click.option("--offline", is_flag=True, help="Check only the data directory of a stopped node.")
 @app_option
 @click.pass_context
@@ -60,7 +60,7 @@ def _show(found: Mapping[str, Any]) -> None:
         output.table(["row of", "key", *names], shown)
     if uninspected := found.get("uninspected"):
         output.echo(f"\nread, but not inspected without the embedding program: {', '.join(uninspected)}")
-        output.echo("to inspect these, too, name the program with --app MODULE:NAME")
+        output.echo("to inspect these too, specify the program with --app MODULE:NAME")
     if found["more_ranges"]:
         output.echo(f"\nand rows in {found['more_ranges']} more ranges")
     for node in found["nodes"]:

@@ -55,9 +55,9 @@ def _describe_validity(issued: WebTokenDict) -> str:
     if "id" not in issued:
         return (
             "warning: only this node accepts the link, because it cannot write to the cluster or is older than 0.3; "
-            "the link is not listed, and only raftcluster web revoke ends it"
+            "the link is not listed, and only `raftcluster web revoke` invalidates it"
         )
-    return f"valid at every host that runs 0.3 or later; to end it: raftcluster web withdraw {issued['id']}"
+    return f"valid on every host that runs 0.3 or later; to withdraw it: raftcluster web withdraw {issued['id']}"
 
 
 @web.command()
@@ -93,7 +93,7 @@ def revoke() -> None:
     withdrawn = answer["links"] if answer else 0  # A node before 0.3 returns nothing.
     said = "all web tokens of this node are revoked"
     if withdrawn:
-        said += f", and all links to the help desk are withdrawn at every host ({withdrawn})"
+        said += f", and all links to the help desk are withdrawn on every host ({withdrawn})"
     output.result({"revoked": True, "links": withdrawn}, said)
     if withdrawn is None:
         output.echo(

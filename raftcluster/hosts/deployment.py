@@ -284,7 +284,7 @@ def _check_nodes(hosts: Sequence[CheckedHost]) -> None:
         raise Refusal(
             f"this account may not read the data directory on {', '.join(hidden)}",
             subject=hidden[0],
-            remedy="give --ask-pass, or an account that is root or becomes it by sudo",
+            remedy="give --ask-pass, or use root or an account with sudo",
         )
     if empty := [each.name for each in hosts if each.node is None]:
         raise Refusal(f"there is no node on {', '.join(empty)}", subject=empty[0], remedy="push without --upgrade")
@@ -339,7 +339,11 @@ def _install(
         observing = {each.name for each in new if is_named(each.candidate, observers)}
         if new_cluster is not None:
             if observing and len(observing) == len(hosts) and session.member(members) is None:
-                raise Refusal("a new cluster needs a voter", subject="observers", remedy="name a host that is to vote")
+                raise Refusal(
+                    "a new cluster needs a voter",
+                    subject="observers",
+                    remedy="name at least one host that is not an observer",
+                )
             report = session.examine(new)
             if report.failed:
                 return Pushed(None, report=report, left_out=left_out)
@@ -437,7 +441,7 @@ class _Session:
             raise Refusal(
                 f"these are nodes of different clusters -- {'; '.join(texts)}",
                 subject=", ".join(nodes),
-                remedy="name those of one",
+                remedy="name the hosts of only one cluster",
             )
 
     def examine(self, new: Sequence[CheckedHost]) -> Report:

@@ -353,11 +353,11 @@ def _run_postconf(
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise Refusal(f"postconf has not ended within {POSTCONF_SECONDS:g} s", subject="postconf") from None
+        raise Refusal(f"postconf did not finish within {POSTCONF_SECONDS:g} s", subject="postconf") from None
     except OSError as error:
         raise Refusal(f"postconf cannot be run: {error}", subject="postconf") from None
     if done.returncode:
-        reason = done.stderr.strip().rpartition("\n")[2][:200] or f"postconf has ended with status {done.returncode}"
+        reason = done.stderr.strip().rpartition("\n")[2][:200] or f"postconf exited with status {done.returncode}"
         raise Refusal(f"Postfix's configuration cannot be checked: {reason}", subject="postconf")
     return done
 

@@ -177,7 +177,7 @@ def test_an_earlier_type_takes_the_place_of_an_unregistered_one(service: Service
         text: str = ""
 
     service.node.config.register("footer", msgspec.defstruct("Empty", []), version=2)
-    assert "registers its type for footer" in run(service, "config", "unregister", "footer").stdout
+    assert "will register its type for footer" in run(service, "config", "unregister", "footer").stdout
     assert service.node.config.register("footer", Footer) == 1
     assert run(service, "config", "set", "footer/text", "bye").stderr == ""
 

@@ -33,7 +33,7 @@ def test_a_malformed_host_is_refused_from_every_source(verb: str, tmp_path: Path
     for words, given in ((["mx2;reboot"], ""), (["--from", str(file)], ""), (["-"], file.read_text())):
         said = run(verb, *words, "--json", given=given)
         assert (said.exit_code, json.loads(said.stdout)["error"]["code"]) == (4, "bad-host")
-        assert "is no host" in said.stderr
+        assert "is not a valid host" in said.stderr
 
 
 def test_this_host_is_left_out() -> None:

@@ -40,7 +40,7 @@ def test_mail_that_is_deferred_at_one_host_and_passes_at_another(tmp_path: Path)
             for shown in (run().stdout, run("--html").stdout, (tmp_path / "page").read_text()):
                 assert "Cost: 1 (50.0 %) delayed" in shown and "a@example.net" in shown
             assert "cannot write" in run("--html", str(tmp_path / "no" / "page")).stderr
-            assert "--since has to be before" in run("--since", "1h", "--until", "2h").stderr
+            assert "--since must be before" in run("--since", "1h", "--until", "2h").stderr
             cluster.stop(1)
             partial = run()
             assert partial.exit_code == 5 and "log of mx1 is missing" in partial.stderr and "Mails: 2" in partial.stdout

@@ -114,7 +114,7 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
         stack.callback(child.kill)
         eventually(lambda: child.alive() and answers(directory))
         assert asked(tmp_path, "1").startswith("DEFER_IF_PERMIT")
-        finding = "RAFTCLUSTER_QUARANTAINE is ignored: is RAFTCLUSTER_QUARANTINE meant?"
+        finding = "RAFTCLUSTER_QUARANTAINE is ignored: did you mean RAFTCLUSTER_QUARANTINE?"
         assert finding in child.log.read_text()
         eventually(lambda: finding in commands.run(directory, "health").stdout)
         health = commands.run(directory, "health")

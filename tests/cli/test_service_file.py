@@ -105,7 +105,7 @@ def test_a_program_that_cannot_be_loaded_is_a_warning(
 ) -> None:
     monkeypatch.chdir(tmp_path)  # The service does not run here, so a relative path does not mean this folder.
     file.write_text(f"RAFTCLUSTER_APP={app}\n")
-    assert "warning: going on without the service's program" in init(tmp_path / "node")
+    assert "warning: continuing without the service's program" in init(tmp_path / "node")
     assert product(tmp_path / "node").startswith("raftcluster/")
 
 

@@ -107,14 +107,14 @@ def test_hosts_are_checked_and_mended_by_what_is_printed(site: PreflightMachines
     assert code == 16
     found = failed(report)
     told = {
-        ("mx2.test", "firewall"): "table inet filter, chain input: a rule there says drop for tcp port 9777",
+        ("mx2.test", "firewall"): "table inet filter, chain input: one of its rules drops tcp port 9777",
         ("mx2.test", "others reach its port"): "mx3.test: no answer",
         ("mx2.test", "it reaches others' ports"): "mx3.test: the name is not known there",
         ("mx3.test", "others reach its port"): "mx2.test: the name is not known there",
         ("mx3.test", "it reaches others' ports"): "mx2.test: no answer",
         ("mx3.test", "clock"): "s off the median of all",
         ("mx3.test", "disk"): "/var/lib is on tmpfs",
-        ("mx4.test", "this account works"): "root is not let in",
+        ("mx4.test", "this account works"): "root cannot log in",
     }
     show(found)
     assert found.keys() == told.keys(), said

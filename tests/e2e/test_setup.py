@@ -76,7 +76,7 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
         # The end of the cluster: what the push has made goes from each host, also where systemd runs the node.
         first = site.machines[0]
         plan = json.loads(first.said(f"{PREFIX}/bin/raftcluster", "destroy", "--dry-run", "--json"))
-        assert [f"remove what a push has put here: {PREFIX}," in row["steps"][-1] for row in plan] == [True] * 3
+        assert [f"remove what a push installed here: {PREFIX}," in row["steps"][-1] for row in plan] == [True] * 3
         kept = json.loads(first.said(f"{PREFIX}/bin/raftcluster", "destroy", "--dry-run", "--keep-software", "--json"))
         assert {row["steps"][-1] for row in kept} == {f"leave the program in {PREFIX}, as asked"}
         assert [traces(site.machines[number]) == before[number] for number in range(3)] == [False] * 3

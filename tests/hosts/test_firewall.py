@@ -443,7 +443,7 @@ def test_the_alarm_about_a_foreign_table_begins_and_ends_on_a_node_that_is_behin
 
 
 def test_a_failing_firewall_is_reported_once_and_recovers(fixture: ReconcilerFixture) -> None:
-    fixture.kernel.failure = MissingPrivilege("nft is not permitted to this user")
+    fixture.kernel.failure = MissingPrivilege("this user is not permitted to use nft")
     fixture.reconciler.prepare({"n2": "192.0.2.2"})
     fixture.reconciler.step()
     fixture.reconciler.step()
@@ -522,7 +522,7 @@ def test_errors_of_nft_have_remedies(tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="syntax error"):
         saying("internal:0:0-0: syntax error").apply([])
     assert saying("Error: No such file or directory").table(NAME) == []
-    with pytest.raises(Refusal, match="no JSON"):
+    with pytest.raises(Refusal, match="invalid JSON"):
         saying("", 0).ruleset()
     with pytest.raises(Refusal, match="did not run"):
         Nft("/nonexistent/nft").ruleset()
@@ -552,7 +552,7 @@ def test_only_a_certain_obstacle_for_the_members_ip_version_is_an_alarm(fixture:
     ]
     fixture.reconciler.step()
     (uncertain,) = fixture.reconciler.state()["uncertain"]
-    assert "cannot be told" in uncertain and fixture.reconciler.troubles() == {}
+    assert "cannot determine" in uncertain and fixture.reconciler.troubles() == {}
     fixture.wanted = WantedRules({"n2": "2001:db8::2"})
     fixture.reconciler.step()
     assert "ip6tables -I" in fixture.reconciler.troubles()["firewall-foreign"]

@@ -96,9 +96,9 @@ def test_a_suitable_host_passes_every_check() -> None:
         (Check.PRIVILEGE, {"uid": "1000", "user": "bob", "sudo": "password"}, "asks for a password", "/etc/sudoers.d/"),
         (Check.REALM, {"keytab": "unreadable"}, "unknown: its keytab", "--realm"),
         (Check.INSTALLED, {"node": '{"cluster": "lab", "cluster_id": "c9"}'}, "the cluster lab (c9)", "-C /d destroy"),
-        (Check.INSTALLED, {"directory": "yes"}, "is begun, but holds no node", "mv /d /d.old"),
-        (Check.PYTHON, {}, "3.11 or later is needed, there is none", "apt-get install -y python3 python3-venv"),
-        (Check.PYTHON, {"pythons": "/usr/bin/python3 3.9.2 "}, "there is 3.9.2", "apt-get install"),
+        (Check.INSTALLED, {"directory": "yes"}, "is partly initialized, but contains no node", "mv /d /d.old"),
+        (Check.PYTHON, {}, "3.11 or later is required, found none", "apt-get install -y python3 python3-venv"),
+        (Check.PYTHON, {"pythons": "/usr/bin/python3 3.9.2 "}, "found 3.9.2", "apt-get install"),
         (
             Check.PYTHON,
             {"pythons": "/usr/bin/python3 3.11.2 no-ensurepip "},
@@ -115,10 +115,10 @@ def test_a_suitable_host_passes_every_check() -> None:
         (Check.TOOLS, {"lacks": "tar", "commands": "dnf"}, "tar", "dnf install -y tar"),
         (Check.DISK, {"disk": "/dev/vda 100 100 1000 99% /"}, "0.0 GiB free at /var/lib, 2 GiB", "du -xh"),
         (Check.DISK, {"mount": "ro,relatime"}, "read-only", "mount -o remount,rw /var/lib"),
-        (Check.DISK, {"filesystem": "tmpfs"}, "keeps nothing over a restart", "raftcluster -C"),
-        (Check.DISK, {"filesystem": "nfs"}, "is no local disk", "raftcluster -C"),
+        (Check.DISK, {"filesystem": "tmpfs"}, "does not survive a reboot", "raftcluster -C"),
+        (Check.DISK, {"filesystem": "nfs"}, "is not a local disk", "raftcluster -C"),
         (Check.CLOCK, {"now": "1000000000.0"}, "off the median", "chronyc makestep"),
-        (Check.FIREWALL, {"commands": "dnf"}, "there is no nft", "dnf install -y nftables"),
+        (Check.FIREWALL, {"commands": "dnf"}, "nft is not installed", "dnf install -y nftables"),
         (
             Check.FIREWALL,
             {"nft": json.dumps({"nftables": DROPPING})},
@@ -245,7 +245,7 @@ def test_a_port_used_by_another_program_fails(foreign: int) -> None:
     checked = check([candidate("mx1", port=foreign)], lambda each: shell, None, directory="/d", product="p")
     report = examine(checked, lambda each: shell, None, login=Login(), directory="/d")
     found = row(report, Check.INWARD)
-    assert found.outcome is Outcome.FAILED and f"listens at TCP port {foreign} already" in found.said
+    assert found.outcome is Outcome.FAILED and f"already listening on TCP port {foreign}" in found.said
     assert f"ss -ltnp 'sport = :{foreign}'" in found.remedy
 
 

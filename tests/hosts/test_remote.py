@@ -131,7 +131,7 @@ def test_completion_leaves_out_long_and_endless_files(tmp_path: Path) -> None:
 
 
 def test_a_command_has_a_time_limit() -> None:
-    with pytest.raises(Unavailable, match="did not end"):
+    with pytest.raises(Unavailable, match="did not finish"):
         LocalShell().run(["sleep", "60"], seconds=0.05)
     with pytest.raises(Refusal, match="did not run"):
         LocalShell().run(["/nowhere/at/all"])
@@ -151,7 +151,7 @@ def test_input_and_output_are_complete_and_limited(monkeypatch: pytest.MonkeyPat
 def test_lines_of_a_running_command() -> None:
     running = RunningCommand(["sh", "-c", "echo one; echo two; cat >/dev/null; echo three"])
     assert (running.line(60), running.line(60)) == ("one", "two")
-    with pytest.raises(Unavailable, match="said nothing"):
+    with pytest.raises(Unavailable, match="printed nothing"):
         running.line(0.05)
     running.close()
     running.close()

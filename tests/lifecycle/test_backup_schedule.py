@@ -108,10 +108,10 @@ def test_the_command(data: Path) -> None:
         assert "install -d" in run(data / "VERSION" / "below", fails=True)
         with pytest.raises(raftcluster.Rejected, match="backup schedule"):
             service.node.config.local.set(KEY, 5)
-        assert "no backups" in run()
+        assert "no backup schedule" in run()
         run(folder, "--every", "6h")
         eventually(lambda: "Z.backup" in run())
         assert "6 h" in run("--keep", 3)
         found = service.node.backups.status()
         assert found["keep"] == 3 and found["next"] > time.time() + 5 * 3600
-        assert "no backups" in run("--off") and len(list(folder.iterdir())) == 1
+        assert "no backup schedule" in run("--off") and len(list(folder.iterdir())) == 1

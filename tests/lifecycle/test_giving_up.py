@@ -141,7 +141,7 @@ def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         cluster.stop(0)
         hold(cluster.nodes[1], message("late"))
         cluster.stop(1)
-        assert "keep mx1 from starting" in run(cluster.path(0), "recover", "--confirm", "test").stdout
+        assert "do not start mx1 until then" in run(cluster.path(0), "recover", "--confirm", "test").stdout
         cluster.start(0)
         returned = cluster.start(1)
         eventually(lambda: "recovered" in returned.status()["alarms"])

@@ -134,7 +134,7 @@ def test_the_mail_log_gives_way_with_one_warning_and_resumes(node, server, worke
     eventually(has_resumed)
     server.close()
     write_many()
-    assert caplog.text.count("entries of the mail log wait in this process") == 1
+    assert caplog.text.count("mail log entries are queued in this process") == 1
 
 
 def test_a_callback_writes_to_the_mail_log_as_it_does_at_a_node(node, worker):

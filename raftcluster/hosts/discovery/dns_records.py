@@ -61,7 +61,7 @@ def _find(inquiry: Inquiry, kind: str, prefix: str, sighting: Callable[[str, Any
         records = _records(resolver, name, kind)
         found = [each for each in (sighting(name, record) for record in records) if each.name]
         if not found:
-            remarks.append(f"{name} has no {kind} record" + (" but one that names no host" if records else ""))
+            remarks.append(f"{name} has no {kind} record" + (" that names a host" if records else ""))
         sightings += found
     return Found(tuple(sightings), tuple(remarks))
 
@@ -108,7 +108,7 @@ def _nameserver(text: str) -> Any:
         host, port = to_address(text if is_address(text) else with_brackets(text), "nameserver", DNS_PORT)
         if is_address(host):
             return dns.nameserver.Do53Nameserver(host, port)
-    raise ValueError(f"{text!r:.80} is no ADDRESS or ADDRESS:PORT")
+    raise ValueError(f"{text!r:.80} is not ADDRESS or ADDRESS:PORT")
 
 
 def _host(name: Any) -> str:

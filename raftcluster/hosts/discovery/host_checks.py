@@ -86,7 +86,9 @@ class Checked:
         if not self.problems:
             return None
         names = ", ".join(dict(self.problems))
-        return ChecksFailed(f"not fit to become nodes: {names}", subject=names, remedy="mend what is named for each")
+        return ChecksFailed(
+            f"these hosts cannot become nodes: {names}", subject=names, remedy="fix the problems listed for each host"
+        )
 
     def as_dict(self) -> dict[str, Any]:
         """Return the result as a JSON-serializable dict."""
@@ -204,7 +206,7 @@ def _mixed(hosts: Iterable[CheckedHost], own: str | None) -> MixedRealms | None:
         f"these hosts cannot form one cluster, {reason} -- "
         + "; ".join(f"{', '.join(names)}: {realm}" for realm, names in offenders),
         subject=", ".join(name for _, names in offenders for name in names),
-        remedy="leave out those of another realm, or enrol all in one (realm join), or take all out (realm leave)",
+        remedy="omit the hosts of other realms, enroll all in one (realm join), or unenroll all (realm leave)",
     )
 
 
@@ -238,7 +240,7 @@ def _with_problems(host: CheckedHost, cluster: Mapping[str, Any] | None, product
     facts = host.facts
     found = []
     if host.realm is None:
-        found.append(f"its trust realm is unknown: {facts.unread}; give --realm, or an account that becomes root")
+        found.append(f"its trust realm is unknown: {facts.unread}; give --realm, or use an account with root access")
     if host.clock_off is not None and abs(host.clock_off) > limits.CLOCK_ALARM_SECONDS:
         found.append(f"its clock is {host.clock_off:+.1f} s off")
     if facts.node is not None:
@@ -248,7 +250,7 @@ def _with_problems(host: CheckedHost, cluster: Mapping[str, Any] | None, product
             f"it belongs to the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
         )
         if theirs.partition("/")[0] != ours.partition("/")[0]:
-            found.append(f"it runs the product {theirs}, this is {ours}")
+            found.append(f"it runs the product {theirs}, not {ours}")
     elif host.candidate.cluster is Reach.OPEN:
-        found.append(f"something listens at its port {host.candidate.port} already")
+        found.append(f"something is already listening on its port {host.candidate.port}")
     return replace(host, problems=tuple(found))

@@ -86,7 +86,7 @@ def vrrp_instances(path: str, read: Read, id: str) -> list[VrrpInstance]:
             elif word == "}":
                 end_statement()
                 if not blocks:
-                    raise Refusal(f"{file}: a }} too many", subject=file, remedy=f"keepalived -t -f {path}")
+                    raise Refusal(f"{file}: unmatched }}", subject=file, remedy=f"keepalived -t -f {path}")
                 if blocks.pop()[:1] == ["vrrp_instance"]:
                     instance = None
                 words = []

@@ -115,7 +115,7 @@ def _repetitions(file: str, kind: str, arguments: str) -> Iterator[dict[str, str
         step = given[1] if len(given) > 1 else -1 if last < first else 1
         numbers = range(first, last + (1 if step > 0 else -1), step)
     except ValueError as error:
-        raise _malformed(file, f"~{kind}({arguments:.40}) is no sequence") from error
+        raise _malformed(file, f"~{kind}({arguments:.40}) is not a valid sequence") from error
     return ({names[0]: format(each, "x" if kind == "SEQx" else "d")} for each in numbers)
 
 

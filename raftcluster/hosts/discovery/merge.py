@@ -112,13 +112,13 @@ def _conflicts(host: _Host, lookup: NameLookup, ports: list[int], users: list[st
     ]
     past = [each for each in host.sightings if each.state is State.PAST]
     if past and len(past) < len(host.sightings):
-        found.append(f"a past member to {past[0].provider}")
+        found.append(f"a past member according to {past[0].provider}")
     own = {canonical(each) for seen in host.sightings for each in seen.addresses if is_address(each)}
     if own:
         for name in host.names:
             resolved = _without_loopback(_resolved([name], lookup))
             if resolved and own.isdisjoint(resolved):
-                found.append(f"{name} resolves to {', '.join(resolved)}, a source has {', '.join(sorted(own))}")
+                found.append(f"{name} resolves to {', '.join(resolved)}, but a source lists {', '.join(sorted(own))}")
     return found
 
 

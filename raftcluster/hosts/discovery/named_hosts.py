@@ -33,25 +33,27 @@ def host(text: str, origin: str = "command line") -> Sighting:
 
     def invalid(reason: str) -> BadHost:
         return BadHost(
-            f"{text[:80]!r} is no host: {reason}", subject=text[:80], remedy="HOST, HOST:PORT or USER@HOST:PORT"
+            f"{text[:80]!r} is not a valid host: {reason}",
+            subject=text[:80],
+            remedy="HOST, HOST:PORT or USER@HOST:PORT",
         )
 
     user, at, name = text.strip().rpartition("@")
     if at and not _USER.fullmatch(user):
-        raise invalid(f"{user[:40]!r} is no account")
+        raise invalid(f"{user[:40]!r} is not a valid account name")
     found = split_address(name)
     if found is None:
         raise invalid(f"write {spell_address(name)}")
     name, port = found
     if port == 0:
-        raise invalid("'0' is no port")
+        raise invalid("'0' is not a valid port")
     if is_address(name):
         return Sighting(NAME, origin, addresses=(name,), port=port, user=user)
     name = name.removesuffix(".")  # Preserve case, because it matters for ssh_config aliases.
     if not is_host(name):
         raise invalid("it is neither a host name nor an address")
     if name.replace(".", "").isdigit():
-        raise invalid("it is no address")
+        raise invalid("it is not a valid address")
     return Sighting(NAME, origin, name, port=port, user=user)
 
 
@@ -77,5 +79,5 @@ def hosts_in_file(text: str, origin: str) -> list[Sighting]:
 
 def _limited(found: list[Sighting]) -> list[Sighting]:
     if len(found) > HOSTS:
-        raise BadHost(f"{len(found)} hosts at once", subject="hosts", remedy=f"name at most {HOSTS}")
+        raise BadHost(f"too many hosts: {len(found)}", subject="hosts", remedy=f"name at most {HOSTS}")
     return found

@@ -77,7 +77,7 @@ class Pacemaker:
 def _from_file(site: Site, remarks: list[str]) -> Found:
     text = site.read(CONF)
     if text is None:
-        return Found(remarks=(*remarks, f"no pacemaker or corosync runs here, and there is no {CONF}"))
+        return Found(remarks=(*remarks, f"neither pacemaker nor corosync is running here, and there is no {CONF}"))
     nodes = conf_nodes(text)
     sightings = (
         Sighting(NAME, f"{CONF}, node {each.get('nodeid') or number}", each.get("name", ""), _ring_addresses(each))
@@ -104,7 +104,7 @@ def conf_nodes(text: str) -> list[dict[str, str]]:
         return Refusal(
             f"corosync.conf, line {number}: {reason}",
             subject="corosync.conf",
-            remedy="corosync -t says whether corosync reads it",
+            remedy="check it with corosync -t",
         )
 
     for number, line in enumerate(map(str.strip, lines), 1):
@@ -119,7 +119,7 @@ def conf_nodes(text: str) -> list[dict[str, str]]:
                 interfaces.append([])
         elif line == "}":
             if not sections:
-                raise malformed(number, "a } too many")
+                raise malformed(number, "unmatched }")
             sections.pop()
         elif ":" not in line:
             raise malformed(number, f"{line[:40]!r} is neither a section nor a value")
@@ -150,7 +150,7 @@ def remote_nodes(text: str) -> list[str]:
     try:
         root = ElementTree.fromstring(text)
     except ElementTree.ParseError as error:
-        raise Refusal(f"cibadmin answers what is no XML: {error}", subject="cibadmin") from error
+        raise Refusal(f"cibadmin returned invalid XML: {error}", subject="cibadmin") from error
     return [name for each in root.iter("node") if each.get("type") == "remote" and (name := each.get("uname"))]
 
 

@@ -56,7 +56,7 @@ class Site:
         """Run a command and return its standard output. Raises `Refusal` if it fails, `Unavailable` on a timeout."""
         command = shutil.which(words[0], path=self.path)
         if command is None:
-            raise Refusal(f"there is no {words[0]} here", subject=words[0])
+            raise Refusal(f"{words[0]} is not installed", subject=words[0])
         result = run([command, *words[1:]], "", COMMAND_SECONDS, {"PATH": PATH, "LC_ALL": "C"})
         if result.status != 0:
             raise Refusal(f"{' '.join(words)}: {result.complaint}", subject=words[0])
@@ -126,7 +126,9 @@ def load(name: str) -> Provider:
     installed = _installed()
     if name not in installed:
         raise Refusal(
-            f"there is no provider {name!r:.80}", subject=name[:80], remedy=f"there are {', '.join(sorted(installed))}"
+            f"there is no provider {name!r:.80}",
+            subject=name[:80],
+            remedy=f"choose from {', '.join(sorted(installed))}",
         )
     entry = installed[name]
     try:
@@ -135,7 +137,7 @@ def load(name: str) -> Provider:
         raise Refusal(
             f"the provider {name} ({entry.value}) cannot be used: {error}",
             subject=name,
-            remedy="reinstall the package that brings it, or name other providers with --provider",
+            remedy="reinstall the package that provides it, or name other providers with --provider",
         ) from error
     return provider
 

@@ -112,7 +112,7 @@ def _query(name: str, inquiry: Inquiry, strict: bool) -> Found:
         if any(given) and all(is_host(text) for text in given if text):
             sightings.append(each)
         else:
-            remarks.append(f"names what is no host: {given!r:.80}")
+            remarks.append(f"returned an invalid host: {given!r:.80}")
     return Found(tuple(sightings), tuple(remarks))
 
 

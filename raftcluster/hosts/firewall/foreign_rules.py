@@ -77,11 +77,11 @@ def obstacles(
         # Another node's table admits only that node's cluster.
         is_certain = outcomes == {"drop"} or is_node_table(table)
         if not is_certain:
-            why = f"it cannot be told whether its rules let the other nodes reach tcp port {port}"
+            why = f"cannot determine whether its rules let the other nodes reach tcp port {port}"
         elif "return" in verdicts:
             why = "its policy is drop and no rule accepts the port"
         else:
-            why = f"a rule there says drop for tcp port {port}"
+            why = f"one of its rules drops tcp port {port}"
         siblings = {other[2] for other in chains if other[:2] == key[:2]}
         command = _opening_command(key, tables[family, table], siblings, port)
         remedy = command or _opening_advice(table, port)
@@ -119,4 +119,4 @@ def _opening_advice(table_name: str, port: int) -> str:
     """Return advice on opening `port` in a table for which we cannot suggest a command."""
     if is_node_table(table_name):
         return "give each node of this host a port of its own (serve --listen)"
-    return f"open TCP port {port} in the program that owns the table, nft may not change it"
+    return f"open TCP port {port} in the program that owns the table; nft is not allowed to change it"

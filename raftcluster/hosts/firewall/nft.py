@@ -19,7 +19,7 @@ from raftcluster.hosts.firewall.table import NodeTable, is_node_table, lasting_r
 SECONDS: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
 WITHOUT: Final = (
-    "or go on without it: --no-firewall (in Python firewall=False); then mutual TLS alone protects the port"
+    "or continue without it: --no-firewall (in Python firewall=False); then mutual TLS alone protects the port"
 )
 
 Json = Any
@@ -107,14 +107,14 @@ class Nft:
         try:
             listing = json.loads(text)["nftables"]
         except (ValueError, KeyError, TypeError) as error:
-            raise Refusal(f"nft {' '.join(arguments)} answers what is no JSON: {error}", subject="nft") from error
+            raise Refusal(f"nft {' '.join(arguments)} returned invalid JSON: {error}", subject="nft") from error
         return [each for each in listing if "metainfo" not in each]
 
     def _run(self, arguments: Sequence[str], stdin: str = "") -> str:
         command = self._command or shutil.which("nft", path=f"{os.environ.get('PATH', '')}:{PATH}")
         if command is None:
             raise Refusal(
-                "there is no nft: the cluster's port cannot be closed to other hosts",
+                "nft is not installed: the cluster's port cannot be closed to other hosts",
                 subject="nft",
                 remedy=f"install it (apt-get install nftables), {WITHOUT}",
             )
@@ -127,7 +127,7 @@ class Nft:
         complaint = " ".join((done.stderr or done.stdout).split())[:300]
         if "Operation not permitted" in complaint or "Permission denied" in complaint:
             raise MissingPrivilege(
-                f"nft is not permitted to this user: {complaint}",
+                f"this user is not permitted to use nft: {complaint}",
                 subject="nft",
                 remedy=f"run as root, or grant CAP_NET_ADMIN, {WITHOUT}",
             )

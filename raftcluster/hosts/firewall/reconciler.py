@@ -226,7 +226,7 @@ class FirewallReconciler(Background):
             return found
         for name in orphans:
             self._nft.apply(NodeTable(name, self.port).removal())
-            log.warning("table %s of a former node is removed: it kept members from port %d", name, self.port)
+            log.warning("removed table %s of a former node: it blocked members from port %d", name, self.port)
         return [each for each in found if each.table not in orphans]
 
     def _create(self, table: NodeTable) -> None:
@@ -259,7 +259,7 @@ class FirewallReconciler(Background):
         except FileNotFoundError:
             return MemberAddresses()
         except (OSError, ValueError, TypeError) as error:
-            log.warning("%s is unusable, members' addresses are looked up again: %s", file, error)
+            log.warning("%s is unusable; looking up the members' addresses again: %s", file, error)
             return MemberAddresses()
 
 

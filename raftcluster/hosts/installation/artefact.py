@@ -63,7 +63,7 @@ GLIBC: Final = 28
 _BACKPORTS: Final = ("typing-extensions",)
 """Dependencies needed only on older Python versions, which pip omits when it runs on a newer one."""
 _USE_PREBUILT: Final = (
-    "give --artefact a FOLDER that `raftcluster artefact FOLDER` has made where pip reaches a package index"
+    "run `raftcluster artefact FOLDER` where pip can reach a package index, and pass --artefact FOLDER"
 )
 _REBUILD: Final = "rebuild it: raftcluster artefact FOLDER"
 _SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "raftcluster", "storage", "transport", "cli")
@@ -163,14 +163,14 @@ def read(folder: Path) -> Artefact:
         text = _content(folder / SUMS, ARTEFACT_SUMS_BYTES).decode()
         artefact = Artefact(folder, _wheels(folder))
     except (OSError, UnicodeDecodeError) as error:
-        raise invalid(f"is no wheelhouse: {error}") from error
+        raise invalid(f"is not a wheelhouse: {error}") from error
     if artefact.sums != text:
         differing = {line.rpartition(" ")[2] for line in {*text.splitlines()} ^ {*artefact.sums.splitlines()}}
-        raise invalid(f"is not what was sealed: {', '.join(sorted(differing)) or f'the order in {SUMS}'}")
+        raise invalid(f"does not match its checksums: {', '.join(sorted(differing)) or f'the order in {SUMS}'}")
     projects = [each.project for each in artefact.wheels]
     releases = {(each.project, each.version) for each in artefact.wheels}
     if projects.count(PACKAGE) != 1 or len(set(projects)) != len(releases):
-        raise invalid(f"has not one wheel of {PACKAGE}, or two of another project in different versions")
+        raise invalid(f"must have exactly one wheel of {PACKAGE}, and only one version of each other project")
     return artefact
 
 
@@ -201,12 +201,12 @@ def build(folder: Path) -> Artefact:
     )  # Slow, and a node does not need it.
 
     if exists(folder) and any(folder.iterdir()):
-        raise Refusal(f"{folder} is not empty", subject=str(folder), remedy="name a folder that is not there yet")
+        raise Refusal(f"{folder} is not empty", subject=str(folder), remedy="name a folder that does not exist yet")
     try:
         installed = distribution(PACKAGE)
     except PackageNotFoundError as error:
         raise Refusal(
-            f"{PACKAGE} runs here without being installed: its version is unknown",
+            f"{PACKAGE} is running without being installed: its version is unknown",
             subject=PACKAGE,
             remedy=f"install it, or {_USE_PREBUILT}",
         ) from error
@@ -263,7 +263,7 @@ def _wheels(folder: Path) -> tuple[Wheel, ...]:
         raise Refusal(
             f"{folder / WHEELS} has more than {ARTEFACT_BYTES} bytes",
             subject=str(folder),
-            remedy=f"take out the wheels that {PACKAGE} does not need",
+            remedy=f"remove the wheels that {PACKAGE} does not need",
         )
     found = []
     for file in files:
@@ -285,7 +285,7 @@ def _content(file: Path, most: int) -> bytes:
 def _parse(name: str) -> re.Match[str]:
     match = _NAME.fullmatch(name)
     if match is None:
-        raise Refusal(f"{name} is no wheel", subject=name, remedy="take it out of the wheelhouse")
+        raise Refusal(f"{name} is not a wheel", subject=name, remedy="remove it from the wheelhouse")
     return match
 
 
@@ -297,7 +297,7 @@ def _checkout(installed: Distribution) -> Path | None:
     path = Path(unquote(urlsplit(origin["url"]).path))
     if not is_file(path / "pyproject.toml"):  # A package of this name on an index may be a different program.
         text = f"{PACKAGE} was installed from {path}, which is gone"
-        raise Refusal(text, subject=str(path), remedy=f"put the sources there again, or {_USE_PREBUILT}")
+        raise Refusal(text, subject=str(path), remedy=f"restore the sources there, or {_USE_PREBUILT}")
     return path
 
 

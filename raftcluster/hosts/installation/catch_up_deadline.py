@@ -39,7 +39,7 @@ class CatchUpDeadline:
             if copy["bytes"] > self._copied.get((name, copy["step"]), 0):
                 self._min_lag.pop(name, None)
                 self._record_progress(
-                    name, f"gets a copy of the tables: {copy['step']}, {copy['bytes'] >> 20} MiB so far"
+                    name, f"is receiving a copy of the tables: {copy['step']}, {copy['bytes'] >> 20} MiB so far"
                 )
             self._copied[name, copy["step"]] = copy["bytes"]
 
@@ -48,7 +48,7 @@ class CatchUpDeadline:
             lag = row["trails_by"] or 0
             if TRAILS < lag < self._min_lag.get(row["name"], lag + 1):
                 self._min_lag[row["name"]] = lag
-                self._record_progress(row["name"], f"catches up: it trails by {lag} entries")
+                self._record_progress(row["name"], f"is catching up: it trails by {lag} entries")
 
     def _record_progress(self, name: str, text: str) -> None:
         self._advanced_at = time.monotonic()

@@ -142,7 +142,7 @@ def _enable_local_greylisting(rollout: Rollout, founder: Work) -> None:
 
 def _init_command(candidate: Candidate, name: str, cluster: NewCluster) -> Enrolment:
     if not cluster.name:
-        raise Refusal("a cluster has a name", subject="cluster", remedy="give --name")
+        raise Refusal("a new cluster needs a name", subject="cluster", remedy="give --name")
     lab = ["--lab"] if cluster.lab else []
     no_mail = [] if cluster.mail else ["--no-mail"]
     return Enrolment(["init", "--name", cluster.name, *_node_options(candidate, name), *lab, *no_mail])

@@ -75,9 +75,9 @@ def remove(prefix: str) -> None:
     result = run([f"{prefix}/uninstall", "destroyed"], "", SECONDS)
     if result.status != 0:
         raise Refusal(
-            f"{prefix} is not removed: {result.complaint}",
+            f"{prefix} was not removed: {result.complaint}",
             subject=prefix,
-            remedy=f"mend it, then run {prefix}/uninstall",
+            remedy=f"fix the problem, then run {prefix}/uninstall",
         )
 
 
@@ -88,10 +88,10 @@ def steps(software: Software, directory: str | os.PathLike[str], keep: bool) -> 
             "leave the program: it is the Debian package raftcluster, which dpkg removes (apt-get purge raftcluster)"
         ]
     if not software.is_for(directory):
-        return ["leave the program: no push has installed it for this node"]
+        return ["leave the program: it was not installed by a push for this node"]
     if keep:
         return [f"leave the program in {software.prefix}, as asked"]
     removed = [str(software.prefix), *(name for part, name in _PARTS.items() if part in software.made)]
     left = [name for part, name in _PARTS.items() if part not in software.made]
-    steps = [f"remove what a push has put here: {', '.join(removed)}"]
+    steps = [f"remove what a push installed here: {', '.join(removed)}"]
     return [*steps, f"leave what was there before the push: {', '.join(left)}"] if left else steps

@@ -209,7 +209,7 @@ class Rollout:
             self.say(work.name, f"not undone: {error}")
         else:
             work.undone = True
-            self.say(work.name, "as it was before")
+            self.say(work.name, "restored to its previous state")
 
 
 def failed(works: Sequence[Work]) -> PushFailed | None:
@@ -220,5 +220,5 @@ def failed(works: Sequence[Work]) -> PushFailed | None:
     return PushFailed(
         f"{sum(each.error is not None for each in works)} of {len(works)} hosts failed: {names}",
         subject=names,
-        remedy="mend what is named for each, then ask again: what is done already is not done again",
+        remedy="fix the problem listed for each host, then retry: completed steps are skipped",
     )

@@ -80,7 +80,7 @@ class TargetHost:
             raise MissingPrivilege(
                 f"{self.facts.user} is not root on {self.name}, and sudo asks for a password",
                 subject=self.name,
-                remedy="give --ask-pass, or an account that is root or becomes it by sudo",
+                remedy="give --ask-pass, or use root or an account with sudo",
             )
         if self.facts.lacks:
             raise Refusal(
@@ -91,7 +91,7 @@ class TargetHost:
         pythons = [each for each in self.facts.pythons if each.is_supported and not each.lacks]
         if not pythons:
             raise Refusal(
-                f"{self.name} has no Python 3.11 or later that can make virtual environments",
+                f"{self.name} has no Python 3.11 or later that can create virtual environments",
                 subject=self.name,
                 remedy="see raftcluster preflight for the command that installs it",
             )

@@ -67,7 +67,7 @@ def _wait_until_ready(rollout: Rollout, works: Sequence[Work]) -> Statuses:
             return statuses
         if deadline.has_passed(statuses.values()):
             raise PushFailed(
-                f"not well after {READY_SECONDS:.0f} s without progress: {reason}",
+                f"not healthy after {READY_SECONDS:.0f} s without progress: {reason}",
                 subject="cluster",
                 remedy="see raftcluster status there",
             )
@@ -80,7 +80,7 @@ def unready(statuses: Statuses) -> str:
     if len(reporters) != 1:
         leaders = {row["name"] for each in statuses.values() for row in each["members"] if row["id"] == each["leader"]}
         if len(leaders) != 1 or reporters:
-            return f"the nodes do not agree who leads: {', '.join(sorted(leaders)) or 'none'}"
+            return f"the nodes do not agree on the leader: {', '.join(sorted(leaders)) or 'none'}"
         reporters = list(statuses.values())  # the leader is not among these hosts, so rely on their own links
     upgraded = {each["name"] for each in statuses.values()}
     for status in reporters:
@@ -88,21 +88,21 @@ def unready(statuses: Statuses) -> str:
             if row.get("role") == "observer" and (row["name"] not in upgraded or status["role"] == "observer"):
                 continue
             if not row["linked"]:
-                return f"{status['name']} is not linked with {row['name']}"
+                return f"{status['name']} is not connected to {row['name']}"
             if row.get("role") == "learner":  # One of two voters has given up its vote for the restart.
                 return f"{row['name']} does not vote yet"
             if row["trails_by"] is not None and row["trails_by"] > TRAILS:
                 return f"{row['name']} trails by {row['trails_by']} entries"
     for name, status in statuses.items():
         if any(copy["step"] != "sending" for copy in status.get("copies", ())):
-            return f"{name} still gets a copy of the tables"
+            return f"{name} is still receiving a copy of the tables"
     unhealthy = [name for name, each in statuses.items() if each["failure"] or each["storage"] != "ok"]
     return f"{', '.join(unhealthy)}: see its status" if unhealthy else ""
 
 
 def _upgrade(rollout: Rollout, work: Work, status: Mapping[str, Any]) -> None:
     if status["role"] == "leader" and len(status["voters"]) > 1:
-        rollout.say(work.name, f"hands over to {work.target.command('transfer')['name']}")
+        rollout.say(work.name, f"transferred leadership to {work.target.command('transfer')['name']}")
     rollout.run_steps(work, (InstallStep.SWITCH, InstallStep.START, InstallStep.VERIFY))
 
 
@@ -116,7 +116,7 @@ def _roll_back(rollout: Rollout, work: Work) -> None:
         work.target.start(previous)
         work.target.status(previous)
     except RaftclusterError as error:
-        rollout.say(work.name, f"not set back: {error}")
+        rollout.say(work.name, f"not rolled back: {error}")
     else:
         work.undone = True
-        rollout.say(work.name, f"runs release {previous} again")
+        rollout.say(work.name, f"is running release {previous} again")

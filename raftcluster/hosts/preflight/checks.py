@@ -111,9 +111,9 @@ class Report:
             return None
         names = ", ".join(dict.fromkeys(each.host for each in self.failed))
         return ChecksFailed(
-            f"{len(self.failed)} of {len(self.rows)} checks failed, at {names}",
+            f"{len(self.failed)} of {len(self.rows)} checks failed, on {names}",
             subject=names,
-            remedy="run what is printed for each, then check again",
+            remedy="run the remedy printed for each, then check again",
         )
 
     def as_dict(self) -> dict[str, Any]:
@@ -162,7 +162,7 @@ def _failed(text: str, remedy: str) -> Finding:
     return Outcome.FAILED, text, remedy
 
 
-def _unknown(text: str = "not checked: there is no way in") -> Finding:
+def _unknown(text: str = "not checked: cannot log in") -> Finding:
     return Outcome.UNKNOWN, text, ""
 
 
@@ -186,11 +186,11 @@ def access_findings(host: CheckedHost, login: Login, keys: str = "") -> tuple[Fi
         return _failed(text, remedy), _unknown(), _unknown()
     resolves = _passed(", ".join(candidate.addresses))
     if failure is not None and kind is not Failure.ACCOUNT:
-        text = failure.message + (f"; it shows {keys}" if keys else "")
+        text = failure.message + (f"; it presents {keys}" if keys else "")
         return resolves, _failed(text, failure.remedy or f"ssh -v {host.name} true"), _unknown()
     user = candidate.user or login.user
     if failure is not None:
-        account = _failed(f"{user or 'this user'} is not let in: {failure.message}", failure.remedy)
+        account = _failed(f"{user or 'this user'} cannot log in: {failure.message}", failure.remedy)
     else:
         account = _passed(host.facts.user if host.facts is not None and host.facts.user else user)
     return resolves, _passed("its key is known"), account
@@ -225,7 +225,7 @@ def _privilege(facts: HostFacts) -> Finding:
 
 def _realm(host: CheckedHost, facts: HostFacts, checked: Checked) -> Finding:
     if host.realm is None:
-        return _failed(f"unknown: {facts.unread}", "say --realm NAME, or log in as root")
+        return _failed(f"unknown: {facts.unread}", "give --realm NAME, or log in as root")
     if checked.mixed is not None and host.name in checked.mixed.subject.split(", "):
         return _failed(f"{host.realm}; {checked.mixed.message}", "realm join REALM, or realm leave")
     return _passed(host.realm)
@@ -235,9 +235,9 @@ def _installed(facts: HostFacts, directory: str) -> Finding:
     if facts.node is not None:
         text = f"a node of the cluster {facts.node.get('cluster', '?')} ({facts.node.get('cluster_id', '?')})"
         destroy = shlex.join(["raftcluster", "-C", str(directory), "destroy"])
-        return _failed(text, f"{destroy}, if that cluster may go")
+        return _failed(text, f"{destroy}, if that cluster is no longer needed")
     if facts.directory == "yes":
-        return _failed(f"{directory} is begun, but holds no node", f"mv {directory} {directory}.old")
+        return _failed(f"{directory} is partly initialized, but contains no node", f"mv {directory} {directory}.old")
     if facts.directory == "unknown":
         return _unknown(f"{directory} exists, and only root may read it")
     return _passed(f"raftcluster {facts.version}, no node" if facts.version else "none")
@@ -254,7 +254,7 @@ def _python(facts: HostFacts) -> Finding:
     needed = ".".join(map(str, PYTHON))
     found = ", ".join(".".join(map(str, each.version)) for each in facts.pythons) or "none"
     packages = "python3 python3-venv" if "apt-get" in facts.commands else f"python{needed}"
-    return _failed(f"{needed} or later is needed, there is {found}", _install(facts, packages))
+    return _failed(f"{needed} or later is required, found {found}", _install(facts, packages))
 
 
 def _tools(facts: HostFacts) -> Finding:
@@ -268,22 +268,22 @@ def _tools(facts: HostFacts) -> Finding:
 
 def _disk(facts: HostFacts) -> Finding:
     if facts.free_bytes is None:
-        return _unknown(f"df says nothing about {facts.place}")
+        return _unknown(f"df reports nothing for {facts.place}")
     if facts.read_only:
         return _failed(f"{facts.place} is mounted read-only", f"mount -o remount,rw {facts.place}")
     if facts.filesystem in SHARED | MEMORY:
-        reason = "keeps nothing over a restart" if facts.filesystem in MEMORY else "is no local disk"
+        reason = "does not survive a reboot" if facts.filesystem in MEMORY else "is not a local disk"
         return _failed(f"{facts.place} is on {facts.filesystem}, which {reason}", "raftcluster -C DIRECTORY")
     text = f"{facts.free_bytes / limits.GIB:.1f} GiB free at {facts.place}"
     if facts.free_bytes < FREE_BYTES:
-        remedy = f"du -xh --max-depth=2 {facts.place} | sort -h, and remove what may go"
+        remedy = f"du -xh --max-depth=2 {facts.place} | sort -h, and remove what is not needed"
         return _failed(f"{text}, {FREE_BYTES / limits.GIB:.0f} GiB are needed", remedy)
     return _passed(text)
 
 
 def _clock(facts: HostFacts, off: float | None) -> Finding:
     if off is None:
-        return _unknown("date says nothing")
+        return _unknown("date printed nothing")
     if abs(off) <= limits.CLOCK_ALARM_SECONDS:
         return _passed("agrees" if off == 0 else f"{off:+.1f} s")
     if "chronyc" in facts.commands:
@@ -301,7 +301,9 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
     If there is no such chain, or the rules cannot be examined, return a single finding that says so.
     """
     if "nft" not in facts.commands:
-        return [_failed("there is no nft, which closes the port to other hosts", _install(facts, "nftables"))]
+        return [
+            _failed("nft is not installed; it is needed to close the port to other hosts", _install(facts, "nftables"))
+        ]
     if facts.ruleset is None:
         return [_unknown("only root may list the rules")]
     try:
@@ -317,7 +319,7 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
         )
         for each in found
     ]
-    return blocked or [_passed(f"no rule keeps TCP port {port} closed")]
+    return blocked or [_passed(f"no rule blocks TCP port {port}")]
 
 
 def _install(facts: HostFacts, packages: str) -> str:
@@ -379,7 +381,7 @@ def _port_findings(
         first = _failed(error, f"ss -ltnp 'sport = :{port}'")
     elif name in ports.taken and host.node is None:
         remedy = f"ss -ltnp 'sport = :{port}' shows it; stop it, or use another port: {name}:PORT"
-        first = _failed(f"something that is no node listens at TCP port {port} already", remedy)
+        first = _failed(f"something other than a node is already listening on TCP port {port}", remedy)
     else:
         first = _reached(inward, {}, _inward_remedy(host.candidate, inward, opening[name]))
     return first, _reached(outward, ports.closed, _outward_remedy(port, outward, known, opening))
@@ -405,10 +407,10 @@ def _inward_remedy(candidate: Candidate, found: Mapping[str, Reach], opening: st
         return f"echo '{candidate.addresses[0]} {candidate.target}' >> /etc/hosts, at {', '.join(unresolved)}"
     if Reach.ANOTHER in found.values():
         return (
-            f"ss -ltnp 'sport = :{port}' shows the program at the port; ip -br address, "
+            f"ss -ltnp 'sport = :{port}' shows the program on the port; ip -br address shows "
             "whether another host has the address"
         )
-    return opening or f"let TCP port {port} in where a router or iptables-legacy -S drops it: nft shows no such rule"
+    return opening or f"allow TCP port {port} where a router or iptables-legacy -S drops it: nft shows no such rule"
 
 
 def _outward_remedy(

@@ -145,7 +145,7 @@ def _listen(host: PortHost, token: str, listeners: list[RunningCommand]) -> str:
     try:
         running = host.shell.start([host.python, "-c", LISTEN, str(host.port), token])
         listeners.append(running)
-        return running.line(START_SECONDS) or f"{host.python} ended at once"
+        return running.line(START_SECONDS) or f"{host.python} exited immediately"
     except RaftclusterError as error:
         return str(error)
 

@@ -126,8 +126,8 @@ class Sudo:
             result = self._shell.run([*access[0], "true"], access[1])
         if result.status != 0:
             raise MissingPrivilege(
-                f"{self.host}: the account does not become root: {result.complaint}",
+                f"{self.host}: the account cannot become root: {result.complaint}",
                 subject=self.host,
-                remedy="give the account's own password, let sudo know the account, or take another account",
+                remedy="give the account's own password, allow the account to use sudo, or use another account",
             )
         return access

@@ -98,7 +98,7 @@ class RunningCommand:
             selector.register(self._process.stdout, selectors.EVENT_READ)
             while b"\n" not in self._buffer:
                 if (left := end - time.monotonic()) < 0 or not selector.select(left):
-                    raise Unavailable(f"{self._name} said nothing in {seconds:.0f} s", subject=self._name)
+                    raise Unavailable(f"{self._name} printed nothing within {seconds:.0f} s", subject=self._name)
                 data = os.read(self._process.stdout.fileno(), 4096)
                 if not data or len(self._buffer) > LINE_BYTES:
                     return None
@@ -143,7 +143,7 @@ def run(command: Sequence[str], stdin: str, seconds: float, env: Mapping[str, st
             out, err = _exchange(process, command[0], stdin.encode(), time.monotonic() + seconds)
             return CommandResult(process.wait(seconds), out.decode(errors="replace"), err.decode(errors="replace"))
         except subprocess.TimeoutExpired as error:
-            raise Unavailable(f"{command[0]} did not end in {seconds:.0f} s", subject=command[0]) from error
+            raise Unavailable(f"{command[0]} did not finish within {seconds:.0f} s", subject=command[0]) from error
         finally:
             process.kill()
 
@@ -175,7 +175,7 @@ def _exchange(process: subprocess.Popen[bytes], name: str, stdin: bytes, end: fl
                     data = os.read(key.fd, 64 * 1024)
                     output[key.fd] += data
                     if len(output[key.fd]) > OUTPUT_BYTES:
-                        raise Unavailable(f"{name} says more than {OUTPUT_BYTES} bytes", subject=name)
+                        raise Unavailable(f"{name} printed more than {OUTPUT_BYTES} bytes", subject=name)
                     if not data:
                         selector.unregister(key.fd)
                     continue

@@ -172,7 +172,7 @@ class Ssh:
         if session.status != _SSH_ERROR_STATUS:  # the login shell refused, as nologin does
             return CommandResult(session.status or 1, session.out, session.err)
         if envelope.has_begun(session):
-            message = f"ssh to {self.host}: the connection was lost while a command ran"
+            message = f"ssh to {self.host}: the connection was lost while a command was running"
             raise SshFailed(message, Failure.UNREACHABLE, subject=self.host, remedy="try again")
         raise self._error(session.err)
 
@@ -242,7 +242,7 @@ class Ssh:
                 return f"{log_in}, and say yes if the fingerprint is the host's"
             case Failure.KEY_UNKNOWN:
                 fetch = shlex.join(["ssh-keyscan", *options, "-t", "ed25519", route.host])
-                return f"{fetch} >> {shlex.quote(file)}, once its fingerprint is the host's"
+                return f"{fetch} >> {shlex.quote(file)}, after verifying its fingerprint"
             case Failure.KEY_CHANGED:
                 forget = shlex.join(["ssh-keygen", "-f", file, "-R", route.key_name])
                 return f"{forget}, once it is clear why its key has changed"
@@ -263,13 +263,13 @@ class Ssh:
     def _error(self, text: str) -> SshFailed:
         failure = failure_of(text) or Failure.OTHER
         lines = [line for line in text.splitlines() if line.strip()]
-        own = [line for line in lines if _JUMP not in line] or lines or ["it ended without a reason"]
+        own = [line for line in lines if _JUMP not in line] or lines or ["it exited without an error message"]
         reason = " ".join(next((line for line in reversed(own) if failure_of(line) is failure), own[-1]).split())[:300]
         advice = self.remedy(failure)
         if _JUMP in text and failure is not Failure.UNREACHABLE:
             failure = Failure.OTHER
             reason = f"at its jump host: {reason}"
-            advice = f"let `ssh {self.host} true` pass the jump host without a question: accept its key, use ssh-add"
+            advice = f"let `ssh {self.host} true` pass the jump host without a prompt: accept its key, use ssh-add"
         return SshFailed(f"ssh to {self.host}: {reason}", failure, subject=self.host, remedy=advice)
 
     def _environment(self) -> dict[str, str]:

@@ -64,14 +64,14 @@ _MALFORMED: Final = "The server does not understand this request. Reload the pag
 _ERROR_MESSAGES: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
     Claimed: "This mail is being released right now. Search again in two minutes.",
-    DeliveryDeferred: "The mail server cannot take it just now; the mail is still held. Try again in a few minutes, "
-    "and tell the mail administrator if this lasts.",
+    DeliveryDeferred: "The mail server cannot accept it right now; the mail is still held. Try again in a few minutes, "
+    "and tell the mail administrator if this continues.",
     DeliveryFailed: "The mail server has refused this mail or cannot read it; the mail is still held. "
     f"Trying again will not help. {ASK_ADMINISTRATOR}",
     Tampered: f"The stored mail is damaged. {ASK_ADMINISTRATOR}",
     MessageLost: f"This mail is lost: no server has it any more. {ASK_ADMINISTRATOR}",
     Unavailable: "Too few mail servers are reachable, so nothing was done. Try again in a few minutes.",
-    OutcomeUnknown: "It is not certain whether this has worked. Search again in two minutes before you repeat it.",
+    OutcomeUnknown: "It is not certain whether this worked. Search again in two minutes before you try again.",
     RaftclusterError: f"This server cannot do that. {ASK_ADMINISTRATOR}",
 }
 """User-facing message by error class; the first match wins. The error itself is logged for the administrator."""
@@ -215,7 +215,7 @@ class Desk:
         if not self._greylist.settings().replicate:
             return f"New mail cannot be let through, because the setting replicate is off. {ASK_ADMINISTRATOR}"
         if search.is_cut_short:
-            return "So much mail fits that older mail is missing. Type both the sender and the recipient."
+            return "So much mail matches that older mail is missing. Type both the sender and the recipient."
         return ""
 
     def _waiting_part(self, search: MailSearch, after: str) -> _Part:
@@ -251,15 +251,15 @@ class Desk:
 
     def _release(self, author: str, id: str, number: int) -> Row:
         if self._quarantine.is_malware(id):
-            log.warning("help desk: release %s for %s: a filter calls it malware", printable(id), printable(author))
-            raise Declined("A filter calls this mail malware. Only the mail administrator can release it.")
+            log.warning("help desk: release %s for %s: a filter marked it as malware", printable(id), printable(author))
+            raise Declined("A filter marked this mail as malware. Only the mail administrator can release it.")
         try:
             recipient = self._quarantine.release(id, number, author=author, deadline=DESK_CHANGE_SECONDS)
         except AlreadyDelivered:
             recipient = self._quarantine.show(id).recipients[number - 1]
             return {
                 "state": _released(recipient.author),
-                "text": "It was released already, and is not sent again. If it has not arrived, ask the mail "
+                "text": "It was already released, and was not sent again. If it has not arrived, ask the mail "
                 "administrator.",
             }
         return {"state": _released(author), "text": f"Handed to the mail server for {printable(recipient.address)}."}

@@ -57,7 +57,7 @@ class SearchCursor(NamedTuple):
         try:
             packed = bytes.fromhex(text)
         except ValueError:
-            raise Rejected(f"{text!r:.80} is no place in a search", subject="after") from None
+            raise Rejected(f"{text!r:.80} is not a valid search cursor", subject="after") from None
         if len(packed) == _CURSOR.size and packed >= _TABLE_START:
             return cls(*_CURSOR.unpack(packed))
         return cls(max(packed[:KEY_BYTES], _TABLE_START), secrets.token_bytes(_ID_BYTES), 0)

@@ -121,7 +121,7 @@ class MailLog:
             raise Forked(
                 f"this node was opened in process {self._pid} and this is a fork of it",
                 subject="fork",
-                remedy="write over its worker socket",
+                remedy="write through its worker socket",
             )
         if not category or not action or category == LOG:
             raise Rejected(
@@ -189,7 +189,7 @@ class MailLog:
             first = found[0].first if found else 0
             size = sum(each.path.stat().st_size for each in found)
         except OSError as error:  # deleted meanwhile, or unreadable
-            log.info("the mail log's files: %s", error)
+            log.info("cannot read the mail log's files: %s", error)
         return {
             "enabled": self.settings.enabled,
             "first": first,
@@ -243,7 +243,7 @@ class MailLog:
             try:
                 self.settings = MailLogSettings.of(self._local.values(PREFIX))
             except Rejected as error:  # they were set by another version
-                log.error("the mail log's settings are not used: %s", error)
+                log.error("ignoring the mail log's settings: %s", error)
             writer = self._writer
             if writer is not None and self.settings.enabled:
                 writer.configure(self.settings)
@@ -258,7 +258,7 @@ class MailLog:
                     self._open_error = ""
                 except OSError as error:
                     self._open_error = str(error)
-                    log.error("there is no mail log: %s", error)
+                    log.error("cannot open the mail log: %s", error)
             exporter = self._exporter
             if exporter is not None and self.settings.export:
                 exporter.configure(self.settings)

@@ -101,7 +101,7 @@ class Exporter(Background):
             Supervision.current().jobs,
             _not_exported(settings),
             code="maillog-export",
-            remedy="check that the destination runs, and that this host can reach it",
+            remedy="check that the destination is running, and that this host can reach it",
             patience=ALARM_SECONDS,
         )
         self._next_save = 0.0
@@ -284,7 +284,7 @@ class Exporter(Background):
 
     def _on_error(self, reason: str) -> None:
         if not self._job.failures:
-            log.warning("nothing is exported to %s: %s", self._settings.export, reason)
+            log.warning("cannot export to %s: %s", self._settings.export, reason)
         self._job.note_failure(reason)
         self._error = reason
         self._set_state("waiting")

@@ -153,7 +153,7 @@ OTHER: Final = EntryKind(
         "mail-protection",
         "notice",
         "{category}: " + _TEXT,
-        "Another protection of an embedding product has decided.",
+        "A decision by another mail protection in an embedding product.",
     ),
     "mail-protection",
     "Mail protection",
@@ -206,7 +206,7 @@ CEF_KEYS: Final = {
     "cs3": CefKey("`client_name`", "Client name"),
     "cs4": CefKey("`yes` when `degraded`", "Degraded"),
     "cs5": CefKey("`message_id`", "Message-ID"),
-    "cs6": CefKey("`client`, if it is no address", "Client"),
+    "cs6": CefKey("`client`, if it is not an address", "Client"),
     "dvchost": CefKey("the node's name, as the reporting device"),
 }
 """The keys that `_extension` writes, in its order. A test compares the two."""

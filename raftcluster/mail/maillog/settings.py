@@ -52,12 +52,12 @@ class MailLogSettings:
         for field in fields(self):
             value = getattr(self, field.name)
             if type(value) is not type(field.default):
-                raise _rejected(field.name, f"takes {_KINDS[type(field.default)]}, not {value!r:.80}")
+                raise _rejected(field.name, f"must be {_KINDS[type(field.default)]}, not {value!r:.80}")
         for name, (least, most) in _RANGES.items():
             if not least <= getattr(self, name) <= most:
-                raise _rejected(name, f"is {least} to {most}, not {getattr(self, name)}")
+                raise _rejected(name, f"must be between {least} and {most}, not {getattr(self, name)}")
         if self.export_format not in ("cef", "postgrey"):
-            raise _rejected("export_format", f"takes cef or postgrey, not {self.export_format!r:.80}")
+            raise _rejected("export_format", f"must be cef or postgrey, not {self.export_format!r:.80}")
         if self.export:
             parse_receiver(self.export)
         if self.keep_bytes < 2 * self.file_bytes:
@@ -86,7 +86,7 @@ class MailLogSettings:
 
 
 NAMES: Final = frozenset(field.name for field in fields(MailLogSettings))
-_KINDS: Final = {bool: "true or false", int: "a whole number", str: "text"}
+_KINDS: Final = {bool: "true or false", int: "a whole number", str: "a string"}
 _RANGES: Final = {
     "file_bytes": (64 * limits.KIB, limits.GIB),
     "keep_bytes": (128 * limits.KIB, 1024 * limits.GIB),

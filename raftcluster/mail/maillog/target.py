@@ -129,7 +129,7 @@ class LocalReceiver(ExportTarget):
         for each in entries:
             while not self._send(each):
                 if self.ended() or not on_blocked():
-                    raise ConnectionAbortedError(f"{self._log.system() or 'the log daemon'} accepts nothing")
+                    raise ConnectionAbortedError(f"{self._log.system() or 'the log daemon'} is not accepting messages")
                 time.sleep(PROBE_SECONDS)
         return 0
 

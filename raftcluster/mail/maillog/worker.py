@@ -62,15 +62,15 @@ def _on_answer(connection: NodeConnection, outgoing: OutgoingCall, kind: int, va
     if isinstance(value, UNDELIVERED):
         _keep(connection, outgoing, value)
     elif kind == ERROR:
-        _warnings.warning(f"the node has refused an entry of the mail log: {value}", kind="refused")
+        _warnings.warning(f"the node rejected a mail log entry: {value}", kind="refused")
 
 
 def _keep(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> None:
-    _warnings.warning(f"entries of the mail log wait in this process until the node answers: {error}")
+    _warnings.warning(f"mail log entries are queued in this process until the node answers: {error}")
     if not WorkerBacklog.of(connection).keep_failed(connection, outgoing, error):
         _drop(connection)
 
 
 def _drop(connection: NodeConnection) -> None:
     WorkerBacklog.of(connection).count(COUNT_DROPPED)
-    _warnings.warning(f"an entry of the mail log is dropped: too many wait for {connection.path}", kind="dropped")
+    _warnings.warning(f"dropped a mail log entry: too many are queued for {connection.path}", kind="dropped")

@@ -106,7 +106,7 @@ class MailLogWriter(Background):
         """The current write error, or else a warning about possibly lost entries. Empty if there is no problem."""
         if self._write_error or not self.unsure:
             return self._write_error
-        return f"{self.unsure} entries may be lost: the disk has failed, {self._sync_error}"
+        return f"{self.unsure} entries may be lost: the disk failed: {self._sync_error}"
 
     def put(self, *entries: MailLogEntry | Decision) -> None:
         """Queue entries without blocking. Those that do not fit are dropped and counted."""
@@ -250,4 +250,4 @@ class MailLogWriter(Background):
         self._write_error = reason
         if time.monotonic() >= self._logged_at + ERROR_LOG_SECONDS:
             self._logged_at = time.monotonic()
-            log.error("the mail log is not written, %d entries are dropped so far: %s", self.dropped, reason)
+            log.error("cannot write the mail log, %d entries dropped so far: %s", self.dropped, reason)

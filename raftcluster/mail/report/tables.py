@@ -20,7 +20,7 @@ CAUSES: Final = {
 REASONS: Final = {
     "known": "the triplet has passed before",
     "client": "the client has proved that it retries",
-    "sender": "other mail of the sender has passed",
+    "sender": "other mail from the sender has passed",
     "correspondent": "the recipient has written to the sender",
     "inherited": "the previous greylister knew it",
     "waited": "the log has no deferral of it",
@@ -109,7 +109,7 @@ def share(part: int, whole: int) -> str:
 
 def _summary(total: Counts) -> list[str]:
     if not total["mails"]:
-        return ["The mail log has no incoming mail of this period."]
+        return ["The mail log has no incoming mail in this period."]
     counts = {each: f"{total[each]:,} ({share(total[each], total['mails'])})" for each in OUTCOMES}
     median = duration(total["median_wait"])
     most = duration(total["p95_wait"])
@@ -131,7 +131,7 @@ def _warnings(report: GreylistReport) -> list[str]:
     if report["lost"]:
         found.append(f"{report['lost']:,} entries of the mail log were dropped.")
     if report["approximate"]:
-        found.append("There was too much deferred mail to follow all of it: figures and rankings are approximate.")
+        found.append("There was too much deferred mail to track all of it: figures and rankings are approximate.")
     if training := report["reasons"].get("training"):
         found.append(f"{training:,} passed only because of training; it is unknown which would have come back.")
     return found

@@ -79,7 +79,7 @@ def test_domains_without_usable_records(server: str) -> None:
     said = ask(MailExchangers(), server, "none.example", "empty.example", "nowhere.example")
     assert said.sightings == ()
     assert said.remarks == (
-        "none.example has no MX record but one that names no host",
+        "none.example has no MX record that names a host",
         "empty.example has no MX record",
         "nowhere.example has no MX record",
     )
@@ -100,5 +100,5 @@ def test_a_malformed_domain_is_refused(server: str, domain: str) -> None:
 
 @pytest.mark.parametrize("server", ["localhost", "127.0.0.1:x", "[::1]x", ""])
 def test_a_malformed_name_server_is_refused(server: str) -> None:
-    with pytest.raises(Refusal, match="is no ADDRESS or ADDRESS:PORT"):
+    with pytest.raises(Refusal, match="is not ADDRESS or ADDRESS:PORT"):
         ask(MailExchangers(), server, "example.org")

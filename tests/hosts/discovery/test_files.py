@@ -107,7 +107,7 @@ def test_nodes_of_corosync_conf(tmp_path: Path) -> None:
     ("text", "what"),
     [
         ("nodelist {\n node {\n }\n", "line 3: section 'nodelist' is not closed"),
-        ("}\n", "line 1: a } too many"),
+        ("}\n", "line 1: unmatched }"),
         ("totem {\n  version 2\n}\n", "line 2: 'version 2' is neither"),
     ],
 )
@@ -157,11 +157,11 @@ def test_keepalived_with_included_files(tmp_path: Path) -> None:
     ("text", "what"),
     [
         ("vrrp_instance A {\n", "'vrrp_instance A' is not closed"),
-        ("}\n", "a } too many"),
+        ("}\n", "unmatched }"),
         ("include k*.conf", "itself"),
         ("$A=x$A\n$A", "itself"),
         pytest.param("$A=" + "${A}" * 500 + "\n$A", "too many lines", id="growing"),
-        ("~SEQ(A, 1, 0, 2) a", "no sequence"),
+        ("~SEQ(A, 1, 0, 2) a", "not a valid sequence"),
     ],
 )
 def test_a_malformed_keepalived_conf_is_refused(tmp_path: Path, text: str, what: str) -> None:

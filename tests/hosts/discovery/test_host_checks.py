@@ -145,12 +145,12 @@ def test_members_are_left_out_and_nodes_of_other_clusters_have_problems() -> Non
     (host,) = checked.hosts
     assert host.problems == (
         "it belongs to the cluster lab (c2)",
-        "it runs the product other/1, this is raftcluster/0.1",
+        "it runs the product other/1, not raftcluster/0.1",
     )
 
 
 def test_a_port_in_use_is_a_problem() -> None:
-    assert "port 9777 already" in look(Scripted("mx1"), cluster=Reach.OPEN).problems[0][1]
+    assert "already listening on its port 9777" in look(Scripted("mx1"), cluster=Reach.OPEN).problems[0][1]
 
 
 def test_a_clock_that_is_off_the_median_is_a_problem() -> None:

@@ -89,8 +89,8 @@ def test_contradictions_between_sources_are_listed() -> None:
     assert found.conflicts == (
         "port: 1, 2",
         "account: root, admin",
-        "a past member to pacemaker",
-        "mx1.example.org resolves to 192.0.2.1, a source has 10.0.0.1",
+        "a past member according to pacemaker",
+        "mx1.example.org resolves to 192.0.2.1, but a source lists 10.0.0.1",
     )
 
 

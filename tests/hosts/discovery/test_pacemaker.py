@@ -105,5 +105,5 @@ def test_addresses_on_two_links() -> None:
 
 @pytest.mark.parametrize("text", ["", "<nodes>", "Error performing operation: No such device"])
 def test_malformed_xml_is_refused(text: str) -> None:
-    with pytest.raises(Refusal, match="no XML"):
+    with pytest.raises(Refusal, match="invalid XML"):
         pacemaker.remote_nodes(text)

@@ -71,8 +71,8 @@ def test_a_provider_of_another_package_is_queried(inventory: int) -> None:
     assert host.here and not host.wanted and host.ssh is Reach.UNTRIED, "no connection to this host is tried"
     assert found.remarks["test-inventory"][0] == "as of today"
     assert found.remarks["test-inventory"][1:] == (
-        "names what is no host: ('mx;reboot',)",
-        "names what is no host: ('',)",
+        "returned an invalid host: ('mx;reboot',)",
+        "returned an invalid host: ('',)",
     )
 
 

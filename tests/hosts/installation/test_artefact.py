@@ -55,13 +55,13 @@ def test_a_changed_artefact_is_refused(tmp_path: Path) -> None:
     folder = seal(wheelhouse(tmp_path / "one", OURS, NATIVE)).folder
     assert read(folder).wheels[0].name == NATIVE
     (folder / "wheels" / NATIVE).write_text("another")
-    with pytest.raises(Refusal, match=f"not what was sealed: {NATIVE}"):
+    with pytest.raises(Refusal, match=f"does not match its checksums: {NATIVE}"):
         read(folder)
     (folder / "wheels" / NATIVE).unlink()
-    with pytest.raises(Refusal, match=f"not what was sealed: {NATIVE}"):
+    with pytest.raises(Refusal, match=f"does not match its checksums: {NATIVE}"):
         read(folder)
     wheelhouse(tmp_path / "two", OURS)
-    with pytest.raises(Refusal, match="is no wheelhouse"):
+    with pytest.raises(Refusal, match="is not a wheelhouse"):
         read(tmp_path / "two")
 
 
@@ -86,10 +86,10 @@ def test_long_and_endless_files_are_refused(tmp_path: Path, name: str, size: int
 @pytest.mark.parametrize(
     ("names", "text"),
     [
-        ([NATIVE], "not one wheel of raftcluster"),
-        ([OURS, "raftcluster-0.2.0-py3-none-any.whl"], "not one wheel of raftcluster"),
-        ([OURS, NATIVE, NATIVE.replace("2.1.1", "2.1.2")], "two of another project"),
-        ([OURS, "cffi.whl"], "cffi.whl is no wheel"),
+        ([NATIVE], "exactly one wheel of raftcluster"),
+        ([OURS, "raftcluster-0.2.0-py3-none-any.whl"], "exactly one wheel of raftcluster"),
+        ([OURS, NATIVE, NATIVE.replace("2.1.1", "2.1.2")], "one version of each other project"),
+        ([OURS, "cffi.whl"], "cffi.whl is not a wheel"),
     ],
 )
 def test_other_folders_are_no_artefacts(tmp_path: Path, names: list[str], text: str) -> None:

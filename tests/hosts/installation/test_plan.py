@@ -190,7 +190,7 @@ def test_a_password_is_sent_before_the_input_only() -> None:
 
 @pytest.mark.parametrize("kind", ["none", "password"])
 def test_an_account_without_root_is_refused(kind: str) -> None:
-    with pytest.raises(MissingPrivilege, match="mx1: the account does not become root"):
+    with pytest.raises(MissingPrivilege, match="mx1: the account cannot become root"):
         Sudo(Recorded(kind=kind, fail_at="true"), "secret-word").run(["id"])
 
 
@@ -226,7 +226,7 @@ def test_a_first_push_that_fails_is_undone() -> None:
     assert work.left == ALL[:4]
     work.left.remove(InstallStep.COPY)  # nothing lies at /nowhere
     rollout.prepare([work])
-    assert work.undone and said[-2:] == ["failed: mx1: it broke", "as it was before"]
+    assert work.undone and said[-2:] == ["failed: mx1: it broke", "restored to its previous state"]
     assert PLACE.files()["uninstall"] in shell.ran[-1][0]
     error = failed([work])
     assert error is not None and error.subject == "mx1"
@@ -245,19 +245,21 @@ def test_an_upgrade_waits_until_the_cluster_is_ready() -> None:
     assert unready({"mx1": one, "mx2": two}) == ""
     away = [{**row, "role": "learner"} for row in one["members"][1:]]
     assert unready({"mx1": {**one, "members": away}, "mx2": two}) == "mx2 does not vote yet"
-    assert "who leads" in unready({"mx1": {**one, "role": "voter", "leader": "mx2"}, "mx2": two})
+    assert "agree on the leader" in unready({"mx1": {**one, "role": "voter", "leader": "mx2"}, "mx2": two})
     assert unready({"mx2": two}) == "", "the leader may be on another host"
-    assert "not linked with mx1" in unready({"mx1": status("mx1", "leader", linked=False), "mx2": two})
+    assert "not connected to mx1" in unready({"mx1": status("mx1", "leader", linked=False), "mx2": two})
     assert "trails by 2000" in unready({"mx1": status("mx1", "leader", trails_by=2000), "mx2": two})
     assert unready({"mx1": one, "mx2": {**two, "storage": "full"}}) == "mx2: see its status"
-    assert unready({"mx2": {**two, "copies": [{"step": "installing"}]}}) == "mx2 still gets a copy of the tables"
+    assert (
+        unready({"mx2": {**two, "copies": [{"step": "installing"}]}}) == "mx2 is still receiving a copy of the tables"
+    )
 
 
 def test_an_upgrade_waits_only_for_the_observers_that_it_upgrades() -> None:
     leader = status("mx1", "leader")
     leader["members"].append({"id": "web1", "name": "web1", "role": "observer", "linked": False, "trails_by": None})
     assert unready({"mx1": leader}) == ""
-    assert unready({"mx1": leader, "web1": status("web1", "observer")}) == "mx1 is not linked with web1"
+    assert unready({"mx1": leader, "web1": status("web1", "observer")}) == "mx1 is not connected to web1"
 
 
 # --- the password's way to ssh

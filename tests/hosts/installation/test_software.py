@@ -67,11 +67,11 @@ def test_the_origin_of_the_program(place: HostPaths, tmp_path: Path) -> None:
     pushed = installed_software.found(release, packages)
     assert (str(pushed.prefix), pushed.directory) == (place.prefix, place.directory)
     (told, left) = installed_software.steps(pushed, place.directory, keep=False)
-    assert told == f"remove what a push has put here: {place.prefix}" and "the user raftcluster" in left
+    assert told == f"remove what a push installed here: {place.prefix}" and "the user raftcluster" in left
     assert installed_software.steps(pushed, place.directory, keep=True) == [
         f"leave the program in {place.prefix}, as asked"
     ]
-    assert "no push" in installed_software.steps(pushed, tmp_path / "another-node", keep=False)[0]
+    assert "not installed by a push" in installed_software.steps(pushed, tmp_path / "another-node", keep=False)[0]
     packages.write_text(f"/.\n{release}\n")
     packed = installed_software.found(release, packages)
     assert (

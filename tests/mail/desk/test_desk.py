@@ -171,7 +171,7 @@ def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer
     assert "still held. Trying again will not help" in web.desk("release", id=row["id"], number=2)
     smtp.answers.clear()
     assert "Handed to the mail server for fay@example.org" in web.desk("release", id=row["id"], number=2)["text"]
-    assert "released already" in web.desk("release", id=row["id"], number=2)["text"]
+    assert "already released" in web.desk("release", id=row["id"], number=2)["text"]
     [session] = smtp.taken
     assert b"RCPT TO:<fay@example.org>" in session.commands
     assert [each["state"] for each in found(web, "held", "eve@")] == ["", "Released by Ann Müller"]
@@ -250,7 +250,7 @@ def test_only_an_administrator_releases_malware(web: WebClient, smtp: SmtpServer
     assert row["malware"] is True
     assert row["why"] == "X-Virus-Status: Infected (Test-Signature)"
     before = len(smtp.sessions)
-    assert web.desk("release", id=row["id"], number=1).startswith("422 A filter calls this mail malware")
+    assert web.desk("release", id=row["id"], number=1).startswith("422 A filter marked this mail as malware")
     assert len(smtp.sessions) == before
     web.control.quarantine.release(row["id"], 1)
     assert b"RCPT TO:<max@example.org>" in smtp.taken[-1].commands

@@ -130,7 +130,7 @@ def test_an_expired_link_is_refused_and_then_removed(pair: Pair) -> None:
 
 def test_no_link_outlives_revoke(pair: Pair) -> None:
     tokens = [issue(path, "Fay") for path in pair.paths]
-    assert "withdrawn at every host" in command(pair.paths[0], "revoke").stdout
+    assert "withdrawn on every host" in command(pair.paths[0], "revoke").stdout
     assert [pair.answers(token) for token in tokens] == [[401, 401], [401, 401]]
     assert pair.answers(issue(pair.paths[1], "Fay")) == [200, 200]
 

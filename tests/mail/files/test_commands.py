@@ -84,7 +84,7 @@ def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> N
     obstacle.touch()
     failed = site.run("files", "put", "r.table", "-", given=ANN + BEN)
     assert failed.returncode == 1
-    assert "r.table is not written on mx2" in failed.stderr
+    assert "r.table was not written on mx2" in failed.stderr
     assert site.indexes() == [ANN + BEN, ANN + BEN, BEN]
     assert "r.table cannot be written" in site.out("files", "list")
     assert "r.table cannot be written" in site.cluster[2].config.troubles()["config"]
@@ -99,7 +99,7 @@ def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> N
     site.cluster.start(2, files=None)
     assert results(site.put(ANN + BEN)) == ["written", "written", "no folder"]
     nowhere = site.run("files", "put", "r.table", "-", "--node", "mx2", given=EVE + BEN)
-    assert (nowhere.returncode, "r.table is written on no host" in nowhere.stderr) == (1, True)
+    assert (nowhere.returncode, "r.table was not written on any host" in nowhere.stderr) == (1, True)
 
 
 def test_a_node_writes_nothing_before_it_has_had_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

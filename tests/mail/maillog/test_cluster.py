@@ -81,7 +81,7 @@ def test_what_comes_is_followed_over_a_node_that_is_away(cluster: Cluster) -> No
     cluster.stop(2)
     eventually(lambda: ("mx2", True) in notices)
     result = run(cluster, 0, "--all-nodes", "--json")
-    assert result.exit_code == 5 and "mx2 does not answer: " in result.stderr
+    assert result.exit_code == 5 and "mx2 is not responding: " in result.stderr
     assert {each["node"] for each in rows(result)} == {"mx0", "mx1"}
     assert {each["node"] for each in rows(run(cluster, 2, "--json"))} == {"mx2"}, "its own need no node"
     check(cluster, 1, "third@example.net")

@@ -166,7 +166,7 @@ def test_entries_of_a_failed_sync_stay_unsure(disk: Disk, monkeypatch: pytest.Mo
     *before, newest = [each.path.name for each in files.files(disk.folder)]
     assert before and set(synced) == {newest}, "nothing is written behind what may be lost"
     assert disk.writer.unsure == 2 and disk.writer.dropped == 0
-    assert disk.writer.trouble == "2 entries may be lost: the disk has failed, [Errno 5] Input/output error"
+    assert disk.writer.trouble == "2 entries may be lost: the disk failed: [Errno 5] Input/output error"
 
 
 def test_the_reason_of_a_failed_sync_between_two_files_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -180,7 +180,7 @@ def test_the_reason_of_a_failed_sync_between_two_files_is_reported(disk: Disk, m
         eventually(lambda: disk.writer.dropped == 1)
     disk.put(2)
     assert disk.writer.flush()
-    assert "the disk has failed, [Errno 5] Input/output error" in disk.writer.trouble
+    assert "the disk failed: [Errno 5] Input/output error" in disk.writer.trouble
 
 
 def test_closing_writes_the_queued_entries(disk: Disk) -> None:

@@ -68,7 +68,7 @@ def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_au
     at_a_terminal = subprocess.run(command, check=False, stdout=its_end, stderr=subprocess.PIPE, text=True, timeout=60)
     os.close(its_end)
     os.close(terminal)
-    assert "not written to a terminal" in at_a_terminal.stderr
+    assert "refusing to write a message to a terminal" in at_a_terminal.stderr
     assert acts(host) == ["exported", "exported"]
 
 

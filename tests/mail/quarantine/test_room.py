@@ -129,7 +129,7 @@ def test_a_slip_among_the_arguments_releases_and_discards_nothing(host: Host) ->
 
     done = run(host.path, "quarantine", "discard", held, held[:8])
     assert f"'{held[:8]}' is no message's id" in done.stderr
-    assert "Go on?" not in done.stderr
+    assert "Continue?" not in done.stderr
     assert host.listed() == [held]
 
 
@@ -138,7 +138,7 @@ def test_a_command_that_takes_no_message_says_why(host: Host) -> None:
     for command in ("release", "discard"):
         done = run(host.path, "quarantine", command, "--sender", "billing@supplier.example", "--yes")
         assert done.returncode == 0
-        assert "only the envelope counts" in done.stderr
+        assert "only the envelope is searched" in done.stderr
 
     assert "--again" not in run(host.path, "quarantine", "release", held, "--yes").stderr
     for selection in ([held], ["--sender", "bounces@example.net"]):
