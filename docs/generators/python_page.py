@@ -237,7 +237,7 @@ PARTS = {
     "node.greylist.records": "mail.greylist.records.api.Records",
     "node.greylist.correspondents": "mail.greylist.records.correspondents.Correspondents",
     "extension.NodeContext.local": "storage.local.LocalStore",
-    "extension.GatedMachine.gate": "internal.feature_gate.FeatureGate",
+    "extension.GatedMachine.gate": "internal.machines.feature_gate.FeatureGate",
     "node.members": "membership.api.Members",
     "node.tokens": "membership.api.Tokens",
     "node.certs": "membership.certs.Certs",
