@@ -396,7 +396,7 @@ def test_an_export_that_has_failed_for_a_minute_is_an_alarm(sender: Sender) -> N
     sender.supervision.jobs.advance(1, has_outage=False)
     alarm = (
         f"the mail log is not exported to tcp://127.0.0.1:{port}: Connection refused "
-        "(check that the destination runs, and that this host can reach it)"
+        "(check that the destination is running, and that this host can reach it)"
     )
     eventually(lambda: sender.supervision.troubles() == {"maillog-export": alarm})
     sender.log.close()
