@@ -14,7 +14,7 @@ from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
-from raftcluster.lifecycle.forming.mark_alarm import MarkAlarm
+from raftcluster.lifecycle.forming.mark import MarkAlarm
 from raftcluster.server.service import CoreService
 
 if TYPE_CHECKING:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.extension import Extension
 from raftcluster.internal.system.volumes import mount_points
 from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
 
@@ -151,3 +152,19 @@ class Mark:
         real = self._directory.resolve()
         mounted = mount_points()
         return next((str(each) for each in (real, *real.parents) if str(each) in mounted), "")
+
+
+class MarkAlarm(Extension):
+    """The `mark` alarm, for a member whose mark could not be written and whose host could thus found a second cluster.
+
+    The alarm lasts for as long as the node runs, since a mark is written only before the node starts.
+    """
+
+    name = "raftcluster-mark"
+
+    def __init__(self, failure: str) -> None:
+        """Store `failure`, which explains why the mark could not be written and how to fix that."""
+        self._failure = failure
+
+    def alarms(self) -> Mapping[str, str]:
+        return {"mark": self._failure}
