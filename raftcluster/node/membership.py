@@ -166,7 +166,7 @@ class NodeMembership:
         if self._firewall is not None:
             status["firewall"] = self._firewall.state()
         if self._inviter is not None:
-            status["forming"] = self._inviter.unfinished
+            status["forming"] = self._inviter.waiting_for or ""
         return status
 
     def troubles(self) -> Mapping[str, str]:
