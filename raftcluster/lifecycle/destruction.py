@@ -1,7 +1,7 @@
 """Destruction of a cluster, from the operator's request to the removal of the last file.
 
 `ClusterDestruction` plans and commits the destruction on a running node, and `finish` completes it on a stopped one.
-The steps in between are in `membership`: `destruction` collects the signatures for the `tombstone`, and
+The steps in between are in `membership.teardown`: `destruction` collects the signatures for the `tombstone`, and
 `destruction_recorder` records it and marks the data directory.
 """
 

@@ -46,7 +46,7 @@ class Part(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DirectoryReport:
-    """What a data directory holds, and what it lacks."""
+    """The result of examining a data directory: its log, its checkpoint, and any missing or damaged parts."""
 
     log: StoredLog
     """The log, as far as it can be read."""

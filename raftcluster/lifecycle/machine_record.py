@@ -44,9 +44,9 @@ class MachineRecord:
     The last two are omitted if the log has no entries after the checkpoint.
     """
     former: MachineRecord | None = None
-    """The previous record, which still applies as long as `position` is unchanged.
+    """The previous record, which still applies as long as the log has not moved past `position`.
 
-    Starting the wrong application, which the peers then refuse, must not lock the right one out of the directory.
+    If the wrong application is started and the peers refuse it, the right one must still be able to open the directory.
     """
 
 

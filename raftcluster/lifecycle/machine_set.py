@@ -63,9 +63,9 @@ class MachineSet:
         self.gated_features = sorted({feature for each in built_in for feature in each.features.additions})
         """The features that the core and the extensions support."""
         self.default_features = sorted({feature for each in built_in for feature in each.features.by_default})
-        """The features of the core and the extensions that are enabled without a request."""
+        """The features of the core and the extensions that are enabled by default, without `enable_feature`."""
         self.embedded = [each.name for each in embedders]
-        """The names of the application's machines, which run under `watch`."""
+        """The names of the application's state machines, which `watch` monitors."""
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]
         """The extensions with expiring data, which limit how far one host's clock may move cluster time ahead."""
         self.watch = MachineWatch()

@@ -272,7 +272,7 @@ def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
 
 
 def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: Mapping[str, Any]) -> None:
-    """Set the advice from `status` as the remedy of `failure`, if the directory's damage needs more than a rejoin."""
+    """If the directory has damage that a rejoin cannot fix, replace the remedy of `failure` with that of `status`."""
     with suppress(RaftclusterError):
         examination = examine(directory)
         step = step_instead_of_start(directory, old, examination) if examination.faults else None

@@ -81,7 +81,7 @@ def wait_until_removed(directory: Path) -> bool:
 
 
 def _is_wiped(directory: Path) -> bool:
-    """Return True if at most the marker and the archive are left, which is when the software can be removed."""
+    """Return True if at most the teardown marker and the tombstone archive are left, so the software can be removed."""
     try:
         return own_names(directory) <= {MARKER, DESTROYED}
     except FileNotFoundError:

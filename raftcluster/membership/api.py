@@ -80,7 +80,7 @@ class Members:
             on_moved: Makes this node link with a member at a new address before the tables have that address.
             features: The features that this application supports.
             on_renaming: Copies what is stored under a member's old name to its new name.
-            recorded_files: The kinds of files that a removal must not lose.
+            recorded_files: The kinds of files, such as held messages, that a removal must not lose.
             on_clock_confirmed: Implements `confirm_clock`.
         """
         self._host = host
@@ -482,7 +482,10 @@ class Members:
     aremove = twin(remove)
 
     def _is_done_already(self) -> bool:
-        """Return True if an earlier attempt of this call inside `once` succeeded. If it failed, raise its error."""
+        """Return True if this call is a retry inside a `once` block, and an earlier attempt succeeded.
+
+        If the earlier attempt failed, raise its error.
+        """
         if not is_repetition(self._host):
             return False
         self._host.propose(MACHINE, ["mark"])  # Any command returns the first attempt's result; `mark` is a no-op.
@@ -650,7 +653,7 @@ def read(host: Host) -> ClusterView:
 
 
 def facts_of(view: ClusterView) -> ClusterFacts:
-    """Return the cluster's facts. Raises `Unavailable` until the `genesis` command is applied."""
+    """Return the cluster's identity from `view`. Raises `Unavailable` until the `genesis` command is applied."""
     if view.facts is None:
         raise unfounded()
     return view.facts

@@ -82,7 +82,7 @@ class GenerationSummary:
     generation: int
     phase: str
     root: str
-    """SHA-256 of the root certificate, hexadecimal; "" before it is minted."""
+    """Hex SHA-256 of the root certificate, or "" if the root has not been created yet."""
     members: list[str]
     """Names of the nodes that have, or will have, a certificate."""
     endorsed_by: list[str]
@@ -135,8 +135,8 @@ class Certs:
     ) -> None:
         """Connect the API to its node.
 
-        `verify` needs `directory`, and `rotate` uses `quorum`. `export` needs `admission` and the fields of `hello`
-        that describe the state machines.
+        `verify` needs `directory`, and `rotate` uses `quorum`. `export` needs `admission`, and uses `hello` to get the
+        handshake fields that describe this node's state machines.
         """
         self._quorum = quorum
         self._host = host
@@ -366,7 +366,7 @@ def _summary(view: ClusterView, generation: Generation) -> GenerationSummary:
 
 @dataclass(frozen=True, slots=True)
 class CertificateReport:
-    """The result of `verify`."""
+    """The result of checking the keys and certificates in a node's data directory (see `verify`)."""
 
     node_id: str
     cluster_id: str
@@ -428,7 +428,7 @@ def verify(path: str | os.PathLike[str]) -> CertificateReport:
 
 
 def _readable_trust(keystore: Keystore) -> StoredTrust | None:
-    """Return the stored trust, or None if its file is missing or damaged."""
+    """Return the content of trust.json, or None if the file is missing or damaged."""
     try:
         return keystore.trust()
     except RaftclusterError:

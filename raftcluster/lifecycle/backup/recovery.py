@@ -2,7 +2,7 @@
 
 The new cluster has its own id and certificates, because the members that are given up may still be running. One that
 comes back is refused, and learns why from a statement that this node signs with its former key (see
-`recovery_statement`).
+`membership.trust.recovery_statement`).
 
     recover.json    the decision: written first, removed last; no node starts from the directory while it exists
     certificates    of the new generation; then the statement, signed while the former key exists
@@ -85,7 +85,7 @@ Older versions omit "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
 """
 
 _Answers = dict[str, DataLoss | None]
-"""The other members that answer, by id, each with the changes that it has and this node lacks."""
+"""For each other member that responded, by id: the changes that it has and this node lacks, or None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +154,7 @@ class Preview:
     unfinished: bool
     """Whether a recovery was started here and must be completed by calling `backup.recover` again."""
     possible_loss: str = ""
-    """What this node is known to lack, such as a running member's later changes or held mail. May be empty."""
+    """A description of data that this node is known to lack, such as a member's later changes or held mail, or ""."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -412,7 +412,10 @@ def _has_certificate(keystore: Keystore) -> bool:
 
 
 def _pins_over_time(member: Member, keystore: Keystore) -> list[str]:
-    """Return the hexadecimal pins of a member's keys, including older ones that a snapshot of its host may have."""
+    """Return the hex fingerprints of a member's current and earlier keys.
+
+    A host that was rolled back to a snapshot may still use an earlier key.
+    """
     earlier = [link.content().voters.get(member.node_id) for link in keystore.readable_chain()]
     return sorted({pin.hex() for pin in (*member.pins, *earlier) if pin})
 

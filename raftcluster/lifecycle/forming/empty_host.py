@@ -53,7 +53,7 @@ from raftcluster.transport.stream import Stream
 FORMING_RETRY_SECONDS: Final = 5.0
 """Delay before an empty host retries a peer that refused it, because a member logs every refusal."""
 OBSERVERS_ANSWER_SECONDS: Final = 3.0
-"""How long a listed voter waits for the observers' answers, which it requests if no other voter is a member."""
+"""Timeout for the observers' answers. A listed voter asks the observers only if no other voter is a member."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
 """Upper limit for the backoff after a failed join, which doubles with each failure."""
 FORMING_LOG_SECONDS: Final = 60.0
@@ -137,7 +137,7 @@ class EmptyHost:
         DataDirectory.begin(path, is_empty).close()
         if not self._tombstone():
             mark.note_roster()
-        # TLS needs a certificate. Nobody has to trust this one, because the proofs cover it.
+        # TLS needs a certificate. This one need not be trusted, because the forming protocol's HMACs cover it.
         key = new_key()
         minted = mint(NO_CLUSTER, 1, {NO_CLUSTER: make_request(key, NO_CLUSTER)}, gently=False)
         self._credentials = Identity(NO_CLUSTER, NO_CLUSTER, 1, minted.certificates[NO_CLUSTER], key), [minted.root_pem]

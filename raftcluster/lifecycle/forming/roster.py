@@ -135,7 +135,7 @@ class Roster:
 
     @property
     def hello(self) -> dict[str, Value]:
-        """The field of a node's hello that lets members detect that their rosters differ."""
+        """The handshake field, a keyed digest of the roster, by which members detect that their rosters differ."""
         return {ROSTER: self.digest("hello", self.name, self.listing)}
 
     def addresses(self, name: str) -> list[str]:

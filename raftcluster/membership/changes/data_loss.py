@@ -1,10 +1,10 @@
-"""Checks for data that exists only on a member that is about to be given up.
+"""Checks for data that would be lost with a member, before that member is removed or abandoned.
 
     remove, replace   `files_only_on` checks for recorded files, such as held messages. The tables need no check,
                       because the remaining members commit the removal after all earlier changes. The same removal
                       is used for a member that rejoins, and for an empty host that replaces its former self.
     recover, preview  `changes_only_on` checks for later changes. `files_only_elsewhere` counts the files that the
-                      survivor lacks. Those are no reason to refuse: they stay on their hosts, and `rejoin` keeps them.
+                      survivor lacks. They do not block a recovery: they stay on their hosts, and `rejoin` keeps them.
     founding          needs no check, because a cluster is founded only if no listed host is known to have its data.
 
 Only members that respond are checked, so a dead one can always be given up. `check_nothing_lost` turns the results into
@@ -75,7 +75,10 @@ def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
 
 
 def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[DataLoss]:
-    """Wait up to `seconds` for other members to fetch the files that only `member` has, and return what remains."""
+    """Wait up to `seconds` for other members to fetch the files that only `member` has.
+
+    Returns a count for each kind of file of which `member` still has the only copies.
+    """
     end = time.monotonic() + seconds
     while True:
         counted = [DataLoss(member.name, kind.name, kind.count_only_on(member.node_id)) for kind in kinds]

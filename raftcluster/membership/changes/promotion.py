@@ -56,18 +56,24 @@ def wanted_voters(named: Mapping[str, bytes], live: Iterable[Member], candidate:
 
 
 def is_chain_behind(view: ClusterView, voters: Collection[str]) -> bool:
-    """Return True if one of the engine's `voters` is awake but not yet named by the chain."""
+    """Return True if the manifest chain does not list one of the Raft engine's `voters` yet.
+
+    Voters that are asleep, meaning that they missed a certificate generation, are ignored.
+    """
     unnamed = set(voters) - set(view.chain_voters())
     return any(member.node_id in unnamed and not member.asleep_since for member in view.live().values())
 
 
 def named_without_vote(view: ClusterView, voters: Collection[str]) -> set[str]:
-    """Return the members that the chain names but that are not among the engine's `voters`."""
+    """Return the ids of the members that the manifest chain lists as voters, but the engine's `voters` do not."""
     return set(view.chain_voters()) - set(voters)
 
 
 def stalled_learners(view: ClusterView, local: NodeState) -> list[str]:
-    """Return the names of learners that the chain names but that are down, if they hold up another learner."""
+    """Return the names of the learners that block another learner's promotion.
+
+    These are learners that are down, and that the manifest chain already lists as voters.
+    """
     named = named_without_vote(view, local.voters)
     on_the_way_out = {view.demoting, view.removing}
     waiting = set(local.caught_up) - named - set(local.voters) - on_the_way_out
@@ -140,7 +146,10 @@ def _promoted(tables: WritableClusterTables, time: int, node_id: str) -> Value:
 
 
 def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) -> Value:
-    """Start an amendment and return its sequence number, or None if the chain already names the right voters."""
+    """Start an amendment, which updates the manifest chain's voters, and return its sequence number.
+
+    Returns None if the chain already lists the right voters.
+    """
     named = tables.chain_voters()
     if candidate and (candidate in tables.observers() or tables.demoting()):
         raise rejected(

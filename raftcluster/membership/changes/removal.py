@@ -7,11 +7,12 @@
     `removed`                  marks the member as removed: from this entry on, none of its keys is accepted
     reconcilers                close their links to it; its own reconciler marks the directory and stops the node
                                (`StopRemoved`)
-    `decisions.renewal_reason` makes the leader start a generation, which also invalidates the member's certificate
+    `renewal_reason`           makes the leader start a generation, which also invalidates the member's certificate
+                               (see `reconciliation.decisions`)
 
 If the other members are too few to endorse that generation without the member, `removed` starts the generation
-immediately. The member endorses it, and is removed when it enters the `switch` phase (see `generations`). The member's
-links stay up until then, because commits may need them.
+immediately. The member endorses it, and is removed when it enters the `switch` phase (see `trust.generations`). The
+member's links stay up until then, because commits may need them.
 """
 
 from __future__ import annotations
@@ -96,8 +97,9 @@ class Quorum:
     ) -> None:
         """Raise `Rejected` if too few voters are up to endorse a generation without the member `node_id`.
 
-        `named` are the voters that the manifest chain names. If too few of the others are even `awake`, the member
-        itself endorses that generation before it is removed, so it must be up.
+        `named` are the voters that the manifest chain lists, and `awake` the members that have not missed a generation.
+        If too few of the other voters are awake, the member itself must endorse the generation before it is removed, so
+        it must be up.
         """
         others = (frozenset(named) & frozenset(awake)) - {node_id}
         needed = majority(len(named))

@@ -178,7 +178,10 @@ def _check_no_generation(tables: ClusterTables) -> None:
 
 
 def _chain_without(tables: ClusterTables, node_id: str) -> dict[str, bytes]:
-    """Return the chain's voters without `node_id`. Raises `Rejected` if too few of them are awake to endorse."""
+    """Return the manifest chain's voters without `node_id`.
+
+    Raises `Rejected` if too many of them have missed a generation for a majority to endorse the next manifest.
+    """
     remaining = {voter: pin for voter, pin in tables.chain_voters().items() if voter != node_id}
     members = [member for member in tables.live_members() if member.node_id in remaining]
     awake_ids = [member.node_id for member in members if not member.asleep_since]
@@ -196,7 +199,10 @@ def _check_demoting(tables: ClusterTables, node_id: str) -> Member:
 
 
 def _amend_without(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Start an amendment that drops the demoted member from the chain. Return its number, or None for no change."""
+    """Start an amendment that drops the demoted member from the manifest chain, and return its sequence number.
+
+    Returns None if the chain does not list the member, or if an amendment is already pending.
+    """
     _check_demoting(tables, node_id)
     if node_id not in tables.chain_voters() or tables.amendment() is not None:
         return None

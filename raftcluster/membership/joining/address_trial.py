@@ -46,7 +46,7 @@ UNKNOWN: Final = "unknown"
 
 
 class TriedAddresses(NamedTuple):
-    """The result of an address trial."""
+    """The result of testing connectivity between a joining host and the members."""
 
     joiner: Address
     """The address to record for the joiner."""
@@ -143,7 +143,10 @@ def _peer(stream: Stream) -> Address:
 
 
 def _try_all(addresses: Sequence[Address], peer: Address, origin: str = "", *, is_listening: bool = True) -> list[str]:
-    """Return the finding for each address. `peer` is the other end of the stream."""
+    """Try to connect to all `addresses`, and return `ANSWERS`, `SILENT` or `UNKNOWN` for each.
+
+    `peer` is the remote address of the join connection, which is known to be reachable.
+    """
     findings = [UNKNOWN] * len(addresses)
     is_same_host = sockets.is_local(peer[0])
 

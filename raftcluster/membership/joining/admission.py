@@ -5,8 +5,8 @@
   with a token of its own.
 * A member that missed a generation is *readmitted*. It proves that it holds one of its former keys.
 
-The proofs are verified here, because `apply` does no cryptography. A command from `generations` then admits the host,
-which receives its `Bundle` as soon as a generation has a certificate for it.
+The proofs are verified here, because `apply` does no cryptography. A command from `trust.generations` then admits the
+host, which receives its `Bundle` as soon as a generation has a certificate for it.
 """
 
 from __future__ import annotations
@@ -278,7 +278,8 @@ class Admission:
         if tried.obstacle is not None:
             if "former" not in asked:
                 raise tried.obstacle
-            stream.send({"progress": f"warning: {tried.obstacle.message}"})  # Already removed, so it must get in.
+            # The rejoining member has already been removed, so it must be admitted anyway.
+            stream.send({"progress": f"warning: {tried.obstacle.message}"})
         asked["host"], asked["port"] = tried.joiner
         return tried.member
 
@@ -365,7 +366,7 @@ class Admission:
                 return
             raise busy(view.pending)  # It might end just before `begin` is applied.
         if is_rejoining:
-            # A generation that is not patient excludes each member that is late at its deadline.
+            # With `patient` off, members that miss the deadline are excluded instead of aborting the generation.
             excluded = []
             patient = False
             reason = REJOIN_REASON

@@ -171,8 +171,8 @@ def join(
 
     Raises:
         Rejected: The host at `address` does not belong to the token's cluster (code `fingerprint`), a member was
-            missing (`aborted`), or the clocks differ (`clock`). See `admission`, `generations` and `manifest_chain`
-            (`chain-*`) for the other codes.
+            missing (`aborted`), or the clocks differ (`clock`). See `admission`, `trust.generations` and
+            `trust.manifest_chain` (`chain-*`) for the other codes.
         Unavailable: The join failed temporarily, and a retry may succeed.
         LinkRefused: The member refused the connection.
         StorageRefusal: The directory is in use, or is not empty.

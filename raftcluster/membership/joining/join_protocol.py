@@ -4,7 +4,7 @@ The member opens with {"nonce"}. The host answers with one of
 
     {"chain": hash of a root}      --> {"chain": links}, from the link with that root on
     {"chain": sequence number}     --> {"chain": links}, from the link with that number on
-    {"tombstone": cluster id}      --> {"answer": tombstone or None}, see `tombstone`
+    {"tombstone": cluster id}      --> {"answer": tombstone or None}, see `teardown.tombstone`
     {"member": node id}            --> {"member": whether it is one}, or refused as `removed`
     {"form": question}             --> {"answer"}, see `lifecycle.forming.protocol`
     JOIN                           --> {"progress"} ..., {"bundle"}; the proof is made with a token
@@ -196,7 +196,7 @@ def _checked(value: Value, name: Any, kind: type) -> Any:
 def proof_message(
     context: str, about: list[Value], nonces: tuple[bytes, bytes], certificate: bytes, request: bytes
 ) -> bytes:
-    """Return the bytes that a proof signs.
+    """Return the bytes that a host signs to prove that it holds a token or a key.
 
     `nonces` is the member's nonce followed by the host's. `certificate` is the one that the member presented.
     """

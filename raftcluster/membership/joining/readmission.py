@@ -71,9 +71,10 @@ class ReadmissionClient:
         """
 
     def attempt(self, peers: Iterable[Peer], presented: int, *, is_leaving: bool = False) -> StoredTrust | None:
-        """Ask each peer in turn for readmission. Return the new trust, already stored, or None if nothing was missed.
+        """Ask each peer in turn for readmission, and store and return the new `StoredTrust`.
 
-        `is_leaving` means that this node's own tables show the start of its removal, which cannot be canceled.
+        Returns None if this node has not missed a generation. `is_leaving` means that this node's own tables show the
+        start of its removal, which cannot be canceled.
 
         Raises `Removed` if the removal is proven, the last refusal if a peer refuses, `OtherCluster` if another cluster
         answers at a peer's address, and `Unavailable` if no peer is reachable.
@@ -113,7 +114,10 @@ class ReadmissionClient:
         raise Unavailable("no peer is known")
 
     def _ask(self, peer: Peer, known: ManifestLink, presented: int, is_leaving: bool) -> StoredTrust | None:
-        """Follow one peer's chain from the `known` link on, and get a certificate if it shows a later generation."""
+        """Fetch and verify one peer's manifest chain, starting at the `known` link.
+
+        If the chain has a generation newer than `presented`, get a new certificate. Otherwise return None.
+        """
         since = known.content().sequence
         links = request_chain(peer.address, since, self._hello, cluster_id=self._cluster_id, origin=self._origin())
         links = manifest_chain.after(links, known)
@@ -188,5 +192,5 @@ class ReadmissionClient:
 
 
 def _extended(before: list[ManifestLink], known: ManifestLink, links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Return the chain `before` extended by the links that follow `known`, so that it keeps its first root."""
+    """Return the stored chain `before` with the `links` after `known` appended, so that its oldest links are kept."""
     return [*before[:-1], *manifest_chain.after(links, known)]

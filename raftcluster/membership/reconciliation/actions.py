@@ -16,7 +16,7 @@ class NodeState:
     node_id: str
     leader: bool
     revision: int
-    """Revision of the newest view that this node has acted on. Survives restarts."""
+    """Revision of the newest cluster tables that this node has acted on. Survives restarts."""
     requests: Mapping[int, bytes]
     """This node's certificate requests by generation. Their keys are on disk, awaiting the certificates."""
     stored: Collection[int]
@@ -105,12 +105,15 @@ class RequestCertificate(Action):
 
 
 class RequestStanding(Action):
-    """Create this observer's spare key unless it has an unused one, and propose a standing request for that key."""
+    """Propose the certificate request from which future generations issue this observer's certificate.
+
+    The request is for a spare key, which is created first unless there is an unused one.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Mint(Action):
-    """Mint a generation's root and member certificates, and propose them."""
+    """Create a generation's root and member certificates, and propose them."""
 
     number: int
     requests: Mapping[str, bytes]

@@ -15,8 +15,9 @@ are idempotent, so after a crash the same comparison finds what is left to do.
    behind the log, and because a joiner starts from the view in its bundle.
 2. A node reports a step only after the step is durable on its disk.
 3. A key is deleted only when the tables show that no node needs it, and never if it is newer than the tables.
-4. A removed member loses its vote first; see `removal`.
-5. An observer stores, trusts and presents a generation like any node, but sends no requests or reports; see `roles`.
+4. A removed member loses its vote first; see `changes.removal`.
+5. An observer stores, trusts and presents a generation like any node, but sends no requests or reports; see
+   `changes.roles`.
 """
 
 from __future__ import annotations
@@ -147,7 +148,7 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
 
 
 def peers(view: ClusterView, node_id: str) -> dict[str, Member]:
-    """Return the members that may link with `node_id`, by id. A member without a pin has no key to link with."""
+    """Return the members that may link with `node_id`, by id. Those without a key fingerprint are left out."""
     return {member.node_id: member for member in view.live().values() if member.pins and member.node_id != node_id}
 
 
@@ -266,7 +267,7 @@ def _endorse_amendment(view: ClusterView, me: Member) -> list[Action]:
 
 
 def _delete_old_generations(view: ClusterView, active: Generation, local: NodeState) -> list[Action]:
-    """Delete the keys of past generations: those that the tables know, and that are neither in force nor pending."""
+    """Delete the files of past generations, except the one in force, the pending one, and any newer than the tables."""
     needed = {active.number}
     if view.pending is not None:
         needed.add(view.pending.number)
@@ -307,7 +308,7 @@ def _is_time_to_present(view: ClusterView, pending: Generation, local: NodeState
 
 
 def _report_generation(view: ClusterView, pending: Generation, local: NodeState) -> list[Action]:
-    """Report first that this node trusts the pending generation, and later that it has switched to it."""
+    """Return this node's next report on the pending generation: first that it trusts it, later that it switched."""
     node_id = local.node_id
     has_certificate = node_id in pending.certificates
     # A leaving member gets no certificate. It endorses the generation, and is then listed only in `endorsements`.
@@ -396,7 +397,10 @@ def _advance(view: ClusterView, pending: Generation, local: NodeState) -> list[A
 
 
 def _end_collect_phase(view: ClusterView, pending: Generation, local: NodeState) -> list[Action]:
-    """Mint the generation once all requests have arrived. On timeout, let the `overdue` command decide."""
+    """Mint the generation once all certificate requests have arrived.
+
+    On timeout, propose `overdue`, which excludes the late members or aborts the generation.
+    """
     waited_ms = view.time - pending.begun
     if view.invited and waited_ms < GATHER_TIMEOUT_MS:
         return []

@@ -364,7 +364,7 @@ class Reconciler(Background):
         )
 
     def _configure_links(self, view: ClusterView) -> None:
-        """Link with exactly the members in the tables. This is where links to a removed member are closed."""
+        """Configure links to exactly the members in the tables, which also closes the links to removed members."""
         self._links.describe({"products": view.products})
         observers = view.observers()
         self._links.set_unhurried(observers if self._host.id in observers else ())
@@ -383,7 +383,7 @@ class Reconciler(Background):
             self._trust = trust
 
     def _keep_chain(self, view: ClusterView) -> None:
-        """Copy the public chain to a file, in case this node has to be readmitted later."""
+        """Copy the manifest chain to a file, in case this node has to be readmitted later."""
         if view.head is None or view.revision < self._trust.revision or view.head.manifest == self._head:
             return
         self._keystore.keep_chain(self._host.query("cluster", lambda tables, now: ClusterTables(tables).links()))

@@ -80,7 +80,7 @@ class Situation:
     """The standing of every member. Always includes `me`."""
     voters: Collection[str]
     endorsers: Collection[str]
-    """The members that endorse the next certificates, for example after a removal. A majority of them is needed."""
+    """The voters that sign the next certificate generation, for example after a removal. A majority is needed."""
     observers: Collection[str] = ()
     away: Collection[str] = ()
     """In a cluster of two voters, the one that gave up its vote for a planned stop, if any."""
@@ -110,7 +110,10 @@ class Situation:
         return sorted(names, key=lambda name: (self._doubts(name), name))
 
     def _doubts(self, name: str) -> tuple[bool, ...]:
-        """Return a sort key that puts likely lagging members last. The strongest sign of missing data comes first."""
+        """Return a sort key that puts members that may lack data last.
+
+        The key has one flag for each sign of missing data, starting with the strongest.
+        """
         return name in self.behind, name not in self.voters, name in self.asleep, name in self.away
 
     def supposing(self, name: str, standing: MemberStanding) -> Situation:
@@ -188,7 +191,7 @@ def step_for(situation: Situation, name: str) -> Step:
 
 
 def step_for_outsider(situation: Situation, outsider: Outsider) -> Step:
-    """Return the first step toward a single cluster in place of this one and the one that `outsider` runs."""
+    """Return the first step toward uniting this cluster's hosts and the `outsider` in a single cluster."""
     me = situation.me
     name = outsider.name
     cause = f"{name} should be a member, but runs another cluster"
@@ -327,7 +330,7 @@ def _start(situation: Situation, name: str) -> Step:
 
 
 def _stand_in(situation: Situation, name: str) -> Alternative:
-    """Return the alternative in which another silent member, or a host that joined later, stands in for `name`."""
+    """Return the advice to use another unreachable member, or a host that joined later, if `name` is gone."""
     others = set(situation.having(MemberStanding.SILENT)) - {name}
     members = sorted(situation.standings.keys() - others)
     summary = _summary(situation, members, f"{name} and those that {situation.me} reaches")
@@ -360,7 +363,7 @@ def _wait_for_link(situation: Situation, name: str) -> Step:
 
 
 def _follow_recovery(situation: Situation, name: str) -> Step:
-    """Return the step for this host when the member `name` has become a new cluster."""
+    """Return the step that moves this host to the new cluster that the member `name` was recovered as."""
     me = situation.me
     alternatives = _join(situation, name, loss=_only_on(situation, me))
     return _step(situation, name, me, alternatives, detail=f", and {me} still belongs to the old one")
@@ -538,7 +541,10 @@ def _ask_a_member(situation: Situation) -> Step:
 
 
 def _join(situation: Situation, member: str, *conditions: Condition, loss: Loss | None = None) -> list[Alternative]:
-    """Return the alternatives by which this host joins the cluster of `member`, whose state it cannot see."""
+    """Return the advice for moving this host to the cluster of `member`.
+
+    This host cannot see whether all members of that cluster are up, so there is an alternative for each case.
+    """
     rejoin = _rejoin_with_token(situation, situation.me, member)
     return [
         Alternative(rejoin, [*conditions, Condition("complete", member)], loss),

@@ -1,4 +1,4 @@
-"""Exposes changes to members and certificates to the audit log and as events. `audit_trail` stores them."""
+"""Exposes changes to members and certificates to the audit log and as events. `state.audit_trail` stores them."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ def is_repeated(tables: ClusterTables, verb: str, arguments: list[Any]) -> bool:
 def keep(
     tables: WritableClusterTables, time: int, verb: str, arguments: list[Any], result: Value, note: list[str]
 ) -> None:
-    """Add an audit entry for a command that was applied, unless `ACTIONS` has no description for it."""
+    """Add an audit entry for a command that was applied, unless `ACTIONS` has no description for the command."""
     describe = ACTIONS.get(verb)
     if describe is None or (description := describe(tables, arguments, result)) is None:
         return

@@ -134,7 +134,7 @@ def listed(view: ClusterView) -> list[Feature]:
 
 
 def lacking(enabled: Collection[str], supported: Collection[str]) -> str:
-    """Return the reason to refuse an application that supports only the `supported` features, or "" if none."""
+    """Return an error message if `supported` lacks any of the `enabled` features, or else ""."""
     # Later application versions have a migration's result instead of the migration. Their state machines are checked by
     # schema.
     needed = {migration.FEATURE if migration.is_migration(name) else name for name in enabled}

@@ -18,7 +18,7 @@ A generation passes through phases. All of its state is in the tables, so any le
 7. A generation waits for members that are down until a deadline in cluster time. Proceeding without them needs a
    majority of both the voters and the endorsements. Those members are then *asleep*, lose their vote while they have no
    certificate, and may be readmitted.
-8. A generation never waits for observers. They get their certificates through standing requests (see `roles`).
+8. A generation never waits for observers. They get their certificates through standing requests (see `changes.roles`).
 """
 
 from __future__ import annotations

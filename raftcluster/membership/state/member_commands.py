@@ -38,7 +38,7 @@ def store_invitation(
     life_s: int,
     addresses: list[Value],
 ) -> Value:
-    """Store a token's public half. Returns its expiry in cluster time."""
+    """Store an invitation with the token's public key, and return its expiry in cluster time."""
     check_name(name)
     if not 1 <= life_s <= MAX_TOKEN_LIFETIME:
         raise rejected(

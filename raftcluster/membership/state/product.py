@@ -9,7 +9,7 @@ names are valid for a while:
 4. The last report invalidates the old name.
 
 A cluster that was created without a product adopts that of the first application to open it (see
-`creation.name_product`).
+`joining.creation.name_product`).
 
     facts    "former-product" -> the former name, while it is valid
 """

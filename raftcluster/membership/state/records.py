@@ -10,9 +10,9 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected
 
 Role = Literal["learner", "voter", "observer", "removed"]
-"""A member's role. A learner is about to gain or lose its vote. An observer never votes (see `roles`)."""
+"""A member's role. A learner is about to gain or lose its vote. An observer never votes (see `changes.roles`)."""
 Phase = Literal["collect", "trust", "switch", "active", "retired", "aborted"]
-"""The phase of a generation. `generations` describes the transitions.
+"""The phase of a generation. `trust.generations` describes the transitions.
 
 In `collect`, the members send certificate requests. In `trust`, the generation has been minted and the members add its
 root to their trusted roots. In `switch`, they start presenting its certificates. An `active` generation is in force. A
@@ -77,12 +77,15 @@ class Member(TableRow):
     joined_at: int
     """Cluster time at which the member joined, in milliseconds."""
     asleep_since: int = 0
-    """Cluster time in milliseconds at which a generation came into force without this member; 0 while it is awake."""
+    """Cluster time in milliseconds at which this member first missed a certificate generation.
+
+    It is 0 for a member that has not missed one, or has since caught up with the generation in force.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Invitation(TableRow):
-    """The public half of a token."""
+    """The cluster's record of a join token. It has the token's public key, but not its secret."""
 
     NOUN = "invitation"
 
@@ -135,7 +138,7 @@ class Generation(TableRow):
     certificates: Mapping[str, bytes] = field(default_factory=dict)
     trusted: Sequence[str] = field(default_factory=list)
     endorsements: Mapping[str, Sequence[bytes]] = field(default_factory=dict)
-    """[public key, signature] from each voter that has endorsed the generation, by node id (see `manifests`)."""
+    """[public key, signature] from each voter that endorsed the generation, by node id (see `trust.manifests`)."""
     switched: Sequence[str] = field(default_factory=list)
     minted: int = 0
     switching: int = 0
@@ -151,7 +154,7 @@ class Generation(TableRow):
 
 @dataclass(frozen=True, slots=True)
 class Amendment(TableRow):
-    """A pending change to the manifest chain's voters that issues no new certificates (see `promotion`)."""
+    """A pending change to the manifest chain's voters that issues no new certificates (see `changes.promotion`)."""
 
     NOUN = "amendment"
 

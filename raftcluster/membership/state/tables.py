@@ -81,7 +81,7 @@ class ClusterTables:
         return 0 if row is None else int(unpack(row))
 
     def facts(self) -> ClusterFacts | None:
-        """Return the cluster's facts, or None before the `genesis` command."""
+        """Return the cluster's identity, or None before the `genesis` command."""
         return self._read(FACTS, b"cluster", ClusterFacts)
 
     def destruction(self) -> Destruction | None:
@@ -112,7 +112,7 @@ class ClusterTables:
         return [] if row is None else list(unpack(row))
 
     def standing(self) -> dict[str, bytes]:
-        """Return each observer's standing request for its next certificate, by node id (see `roles`)."""
+        """Return each observer's standing request for its next certificate, by node id (see `changes.roles`)."""
         row = self.get(FACTS, STANDING)
         return {} if row is None else dict(unpack(row))
 
@@ -296,7 +296,7 @@ class ClusterView:
 
     facts: ClusterFacts | None
     revision: int
-    """Counter that each successful `cluster` command increments. Tells which view is newer, even across restarts."""
+    """Counter that each successful `cluster` command increments. It orders views, even across restarts."""
     members: dict[str, Member]
     active: Generation | None
     pending: Generation | None

@@ -47,13 +47,13 @@ _REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "t
 
 @dataclass(frozen=True, slots=True)
 class TeardownMarker:
-    """The content of the marker: everything needed to finish the teardown without the rest of the directory."""
+    """The content of the `DESTROYED` marker file: everything needed to finish the teardown after a crash."""
 
     event_id: str
     node: Mapping[str, Any]
     """The content of node.json."""
     before: Mapping[str, Any]
-    """The result of `DataDirectory.read_before`."""
+    """Whether the directory existed before the node, and which parents were created (`DataDirectory.read_before`)."""
     software: str = ""
     """Installation prefix of software to remove as well, or "" if there is none."""
 
@@ -89,7 +89,7 @@ def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
 
 
 def is_wiped(path: str | os.PathLike[str]) -> bool:
-    """Return True if nothing but the marker and the archive is left."""
+    """Return True if the data directory holds nothing but the teardown marker and the tombstone archive."""
     return own_names(Path(path)) <= {MARKER, DESTROYED}
 
 

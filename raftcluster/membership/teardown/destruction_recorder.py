@@ -51,7 +51,7 @@ class DestructionRecorder:
         self._recorded = False
 
     def local(self, view: ClusterView) -> dict[str, Any]:
-        """Return the fields of `actions.NodeState` that concern the destruction."""
+        """Return the fields of `reconciliation.actions.NodeState` that concern the destruction."""
         if view.destruction is None or view.head is None or view.facts is None:
             return {}
         manifest = view.head.content()
@@ -73,7 +73,10 @@ class DestructionRecorder:
         return ["signed", self._node_id, *signature(key, DestructionStatement.of_view(view).pack())]
 
     def record(self, view: ClusterView, links: list[ManifestLink]) -> None:
-        """Perform teardown step 1 with a tombstone built from the cluster's tables. Raises `OSError`."""
+        """Build the tombstone from the cluster's tables, and archive it with the destruction event (teardown step 1).
+
+        Raises `OSError`.
+        """
         assert view.destruction is not None
         self._record(Tombstone(DestructionStatement.of_view(view).pack(), view.destruction.signatures, links))
 
@@ -88,7 +91,10 @@ class DestructionRecorder:
         return Tombstone.unpack(data).verify(known[-1], self._keystore.cluster_id)
 
     def accept(self, data: bytes, source: str) -> DestructionStatement:
-        """Perform teardown step 1 with a received tombstone. Raises the same errors as `verify`, and `OSError`."""
+        """Verify a received tombstone, and archive it with the destruction event (teardown step 1).
+
+        Returns its statement. Raises the same errors as `verify`, and `OSError`.
+        """
         statement = self.verify(data)
         if not Archive(archive(self._directory.path)).holds(statement.cluster_id, statement.event_id):
             self._recorder.write("tombstone-accepted", event_id=statement.event_id, source=source)
@@ -96,7 +102,10 @@ class DestructionRecorder:
         return statement
 
     def mark(self, event_id: str, keep_software: bool, unheard: Sequence[str] = ()) -> None:
-        """Mark the data directory (teardown step 2). `unheard` names the members that have not reported step 1."""
+        """Mark the data directory as destroyed (teardown step 2).
+
+        `unheard` names the members that have not confirmed that they archived the tombstone.
+        """
         if unheard:
             self._recorder.note("members-not-heard", event_id=event_id, members=[*unheard])
         failpoints.reach("destroy.mark.before")

@@ -100,7 +100,7 @@ class DestructionStatement(TableRow):
 
 @dataclass(frozen=True, slots=True)
 class Tombstone:
-    """A statement, its signatures, and the chain that names the voters who have to sign."""
+    """Proof that a cluster was destroyed: a statement, its signatures, and the chain that lists who must sign."""
 
     statement: bytes
     signatures: Mapping[str, Sequence[bytes]]
@@ -140,8 +140,8 @@ class Tombstone:
         """Verify that the tombstone proves the destruction of the cluster `cluster_id`, and return its statement.
 
         The chain is followed from the trusted link `known`. Raises `Rejected` with the code `tombstone-other` (it is
-        for another cluster), `tombstone-unsigned` (signed by less than a majority), or a code from `manifest_chain` if
-        the chain does not follow from `known`.
+        for another cluster), `tombstone-unsigned` (signed by less than a majority), or a code from
+        `trust.manifest_chain` if the chain does not follow from `known`.
         """
         statement = self.content()
         if statement.cluster_id != cluster_id:

@@ -87,7 +87,7 @@ def _verify(view: ClusterView, pending: Generation) -> None:
 
 
 def _expected(view: ClusterView, pins: Mapping[str, bytes]) -> Manifest:
-    """Return the manifest that the pending generation must have if its certificates have the given pins."""
+    """Return the manifest that the pending generation must have, given its key fingerprints (`pins`) by node id."""
     assert view.facts is not None and view.head is not None and view.pending is not None
     pending = view.pending
     if pending.phase not in ("collect", "trust"):

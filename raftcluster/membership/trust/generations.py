@@ -18,10 +18,11 @@ The `genesis` command creates the first generation. Every later one goes through
 
 The trust phase comes before the switch phase so that the members can link at every point of the rotation.
 
-Everything here runs inside `apply`, so it only validates and records what the nodes have done. `decisions` determines
-when a node proposes each command, and `machine` lists the rules. A command's handler receives the tables, the cluster
-time in milliseconds, and the command's arguments. A *pin* is the fingerprint of a key with which a member may link. A
-`txid` is a label that the proposer gives to a generation, and that becomes part of its manifest.
+Everything here runs inside `apply`, so it only validates and records what the nodes have done. When a node proposes
+each command is decided in `reconciliation.decisions`, and `state.machine` lists the rules. A command's handler receives
+the tables, the cluster time in milliseconds, and the command's arguments. A *pin* is the fingerprint of a key with
+which a member may link. A `txid` is a label that the proposer gives to a generation, and that becomes part of its
+manifest.
 """
 
 from __future__ import annotations
@@ -183,7 +184,7 @@ def _begin(tables: WritableClusterTables, time: int, txid: str, joiner: list[Val
     number = _admit(tables, time, txid, node_id, token_id, request)
     tables.put_invitation(replace(token, used_by=request_hash))
     # The new member has no pin, and so no links, until the generation is minted. A learner gets its vote when it has
-    # caught up (see `promotion`).
+    # caught up (see `changes.promotion`).
     role: Role = "observer" if is_observer else "learner"
     tables.put_member(Member(node_id, name, host, port, role, pins=[], generation=0, product=product, joined_at=time))
     if is_observer:
@@ -302,7 +303,7 @@ def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, p
 
 
 def check_key_accepted(member: Member, time: int) -> None:
-    """Raise `Rejected` when the member has been asleep for longer than `MAX_ASLEEP_MS`."""
+    """Raise `Rejected` if the member first missed a generation more than `MAX_ASLEEP_MS` ago, and is still asleep."""
     if _has_slept_too_long(member, time):
         raise rejected(
             "slept-too-long",
@@ -430,7 +431,7 @@ def exclude(tables: ClusterTables, generation: Generation, node_ids: Sequence[st
 
 
 def endorsement_needed(asleep: Sequence[Member]) -> Rejected:
-    """Return the error for a manifest that cannot be endorsed while the given members are asleep."""
+    """Return the error for a manifest that too few voters can endorse, since those `asleep` missed a generation."""
     names = ", ".join(member.name for member in asleep)
     return rejected(
         "endorsement-needed",
@@ -599,7 +600,7 @@ def _minted(
         member = live[node_id]
         tables.put_member(replace(member, pins=[*member.pins[-1:], pin], generation=number))
     # An excluded voter will have no links, so it would only count as a missing vote. Once it is a learner without a
-    # certificate, the leader removes its vote (see `promotion`).
+    # certificate, the leader removes its vote (see `changes.promotion`).
     for node_id in pending.excluded:
         if node_id in live and live[node_id].role == "voter":
             tables.put_member(replace(live[node_id], role="learner"))
@@ -695,7 +696,7 @@ def enter_switch(tables: WritableClusterTables, time: int, pending: Generation) 
     """Append the endorsed manifest to the chain, and start the `switch` phase."""
     link = ManifestLink(pending.manifest, pending.root, pending.signature, dict(pending.endorsements))
     tables.put_link(pending.sequence, link)
-    # Leaving members were kept only because the manifest needed their endorsements (see `removal`).
+    # Leaving members were kept only because the manifest needed their endorsements (see `changes.removal`).
     for node_id in pending.leaving:
         member = tables.members().get(node_id)
         if member is not None and member.role != "removed":

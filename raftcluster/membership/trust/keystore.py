@@ -264,7 +264,7 @@ class Keystore:
         return endorsement
 
     def trust(self) -> StoredTrust:
-        """Return the stored trust. Raises `StorageFailed` when the file is missing or damaged."""
+        """Return the content of trust.json. Raises `StorageFailed` if the file is missing or damaged."""
         file = self._directory.path / "certificates" / "trust.json"
         try:
             kept = json.loads(read_file(file))
@@ -280,14 +280,14 @@ class Keystore:
             ) from error
 
     def revision(self) -> int:
-        """Return the revision of the stored trust, or 0 if its file is missing or damaged."""
+        """Return the revision in trust.json, or 0 if the file is missing or damaged."""
         try:
             return self.trust().revision
         except StorageFailed:
             return 0
 
     def keep(self, trust: StoredTrust) -> None:
-        """Store `trust`. The stored revision never decreases."""
+        """Write `trust` to trust.json. The stored revision never decreases."""
         trust = replace(trust, revision=max(trust.revision, self.revision()))
         rows = {
             peer.node_id: {

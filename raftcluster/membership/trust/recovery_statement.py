@@ -66,11 +66,14 @@ has a field of the same name that says whether there are any such members.
 FORMER_KEYS: Final = "former_keys"
 """Field of `recovered_from` in node.json: the id and hexadecimal pins of every other member, by name."""
 GIVEN_UP_DAYS: Final = 90
-"""Days after a recovery during which a member that was given up may reappear. No certificate is valid for longer."""
+"""Days after a recovery during which an abandoned member may reappear. No certificate is valid for longer."""
 ACCEPTS_CHANGES: Final = "accepts_changes"
 """Greeting field that is True if the node is linked with a quorum and is not yielding to another cluster."""
 GIVE_WAY_DELAY: Final = 20.0
-"""Seconds that a recovered or restored cluster waits for the original to stop accepting changes before it yields."""
+"""Seconds that a recovered or restored cluster waits for the original cluster to stop accepting changes.
+
+After that, the new cluster stops accepting changes itself.
+"""
 _PIN: Final = "pin"
 """Field that the inquiry adds to a received greeting: the fingerprint of the key that the host used."""
 RECOVERED_MEMBERS: Final = "recovered_members"
@@ -137,7 +140,10 @@ def public_statement(path: Path, node: Mapping[str, Any]) -> dict[str, Value]:
 
 
 def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Address]:
-    """Return the addresses, by name, of the members given up by this node's recovery that have not joined since."""
+    """Return the addresses, by name, of the former members that this node's recovery left behind.
+
+    Those that have joined since are omitted. The result is empty once `GIVEN_UP_DAYS` have passed.
+    """
     recovery = node.get("recovered_from", {})
     if time.time() > recovery.get("decided_at", 0) + GIVEN_UP_DAYS * 86_400:
         return {}
@@ -172,21 +178,22 @@ class _RecoveredMember(NamedTuple):
     cluster_id: str
     """Id of the new cluster that the member was recovered as."""
     has_given_up: bool
-    """True if the recovery gave up the old cluster, False if the operator asked for two clusters."""
+    """True if the new cluster replaces the old one, False if the operator asked for two clusters."""
 
 
 class PrevailingHost(NamedTuple):
-    """A non-member host to whose cluster this node yields."""
+    """A non-member host whose cluster takes precedence, so that this node must not accept changes."""
 
     standing: MemberStanding
     address: Address
 
 
 class RecoveryInquiry(Background):
-    """Asks members that have no link for a recovery statement, over an unauthenticated connection.
+    """Detects members that were recovered as a new cluster.
 
-    It also checks which cluster runs on each host that should be a member, meaning those on the roster and those that
-    were given up.
+    It asks each member without a link for a `RecoveryStatement`, over an unauthenticated connection. It also checks
+    which cluster runs on each host that should be a member, meaning those on the roster and those left behind by this
+    node's recovery.
 
     Runs on its own thread, which may block on hosts that do not answer.
     """
@@ -223,7 +230,7 @@ class RecoveryInquiry(Background):
             node_id: _RecoveredMember(*fields) for node_id, fields in self._node.get(RECOVERED_MEMBERS, {}).items()
         }
         self.prevailing: dict[str, PrevailingHost] = {}
-        """The hosts that this node yields to, by name. May be read from any thread.
+        """The hosts whose clusters take precedence over this one, by name. May be read from any thread.
 
         Each runs either a later recovery of the same former cluster, or the original from which this cluster was
         recovered or restored.
