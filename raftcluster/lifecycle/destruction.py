@@ -232,7 +232,7 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
     try:
         with refusals(root):
             kept.copy_events(node["cluster_id"], root)
-        trouble: RaftclusterError | None = None
+        firewall_error: RaftclusterError | None = None
         if node.get("firewall"):
             try:
                 port = node["listen"][1]
@@ -240,17 +240,17 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
                 table, restored = (nft or Nft()).remove_table(node["node_id"], port, before)
                 recorder.note("firewall-removed", table=table, restored=restored)
             except Refusal as error:
-                trouble = error
+                firewall_error = error
                 recorder.note("firewall-failed", table=table_name(node["node_id"]), reason=str(error))
         Mark.of_node(root, node).remove()
         cleanup.wipe(
             root,
             lambda step: recorder.note("teardown-step", event_id=marked.event_id, step=step),
             lambda: recorder.note("teardown-finished", event_id=marked.event_id),
-            stay_marked=trouble is not None,
+            stay_marked=firewall_error is not None,
         )
-        if trouble is not None:
-            raise trouble
+        if firewall_error is not None:
+            raise firewall_error
         if marked.software:
             log.warning("the program in %s is removed by the unit, or by supervise there, as root", marked.software)
     except PermissionError as error:

@@ -19,8 +19,8 @@ GivenExtensions = Sequence[Extension | Callable[[], Extension]]
 """An application's own extensions. Each is an instance, or a class or function that creates one."""
 
 _FOLDER: Final = re.compile(r"[a-z][a-z0-9_-]*")
-_FOLDERS_OF_THE_CORE: Final = ("certificates", "destroyed", "former", "genesis", "local", "log", "tables", "web")
-_TRAILS_OF_THE_CORE: Final = ("cluster", "config")
+_CORE_FOLDERS: Final = ("certificates", "destroyed", "former", "genesis", "local", "log", "tables", "web")
+_CORE_TRAILS: Final = ("cluster", "config")
 _LISTS: Final[dict[str, type]] = {
     "machines": object,
     "calls": Call,
@@ -40,10 +40,8 @@ def choose_extensions(load_mail: LoadMail, has_mail: bool, given: GivenExtension
         raise invalid("extensions", given, "give a list of extensions")
     extensions = [*(load_mail() if has_mail else ()), *map(_instance, given)]
     _check_unique("name", [each.name for each in extensions])
-    _check_unique("folder", [*_FOLDERS_OF_THE_CORE, *(folder for each in extensions for folder in each.folders)])
-    _check_unique(
-        "audit trail", [*_TRAILS_OF_THE_CORE, *(trail.name for each in extensions for trail in each.audit_trails)]
-    )
+    _check_unique("folder", [*_CORE_FOLDERS, *(folder for each in extensions for folder in each.folders)])
+    _check_unique("audit trail", [*_CORE_TRAILS, *(trail.name for each in extensions for trail in each.audit_trails)])
     _check_unique("recorded files", [kind.name for each in extensions for kind in each.recorded_files])
     _check_unique("event", [*CATALOGUE, *(kind.name for each in extensions for kind in each.event_kinds)])
     return extensions

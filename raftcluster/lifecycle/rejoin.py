@@ -64,7 +64,7 @@ from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
-_STAYING: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "web", *SYSTEM_NAMES])
+_HOST_ENTRIES: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, REJOIN, "local", "web", *SYSTEM_NAMES])
 """Entries of the data directory that a rejoin leaves in place, because they belong to the host and not to the member.
 
 The event log and the extensions' folders also stay.
@@ -76,7 +76,7 @@ _INVITE: Final = (
     "on a running member: raftcluster invite {0}; then here: raftcluster rejoin --invited; "
     "a host that is not to vote needs invite --observer"
 )
-_LACKING_MEMBERS: Final = ("no-quorum", "endorsement-needed")
+_TOO_FEW_MEMBERS: Final = ("no-quorum", "endorsement-needed")
 """Refusal codes meaning that too few members are running."""
 _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
@@ -169,7 +169,10 @@ def rejoin(
                 if invitation is None:
                     _advise_on_damage(failure, directory, old)
                 raise
-            if DataDirectory.look(_stage(directory, old) / "new").read_node()["cluster_id"] != old["cluster_id"]:
+            if (
+                DataDirectory.look(_staging_folder(directory, old) / "new").read_node()["cluster_id"]
+                != old["cluster_id"]
+            ):
                 progress(f"warning: {old['name']} moves to another cluster; what only its former one had is set aside")
                 if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
                     _save_records(directory, old, MachineSet(machines, chosen), tables, progress)
@@ -211,7 +214,7 @@ def _join(
     If a first attempt without an invitation fails and no member can have acted on it, the folder is removed again.
     """
     keystore = Keystore(directory, old["cluster_id"], old["node_id"])
-    stage = _stage(directory, old)
+    stage = _staging_folder(directory, old)
     begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if exists(stage / "token") else None
     token = invitation or begun or Token.new(keystore.roots([keystore.trust().presented])[0])
     addresses = [address] if address else [peer.address for peer in keystore.trust().peers.values()]
@@ -226,7 +229,7 @@ def _join(
             if is_untouched:
                 shutil.rmtree(stage)
             failure = _failure(errors, old["name"], is_untouched)
-            if invitation is None or failure.code in _LACKING_MEMBERS:
+            if invitation is None or failure.code in _TOO_FEW_MEMBERS:
                 _advise(failure, stored_step(directory, old, MemberStanding.DAMAGED, ask=True), old["name"])
             raise failure
         try:
@@ -265,7 +268,7 @@ def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
     host other than `name`.
     """
     is_superseded = step.code == MemberStanding.RECOVERED.code
-    if is_superseded or (failure.code in _LACKING_MEMBERS and step.host != name):
+    if is_superseded or (failure.code in _TOO_FEW_MEMBERS and step.host != name):
         failure.remedy = step.to_remedy()
     if is_superseded:
         failure.message = step.cause
@@ -311,14 +314,14 @@ def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
     root = directory.path
     decision = read_object(root / REJOIN) or {}
     old = _old_node(directory, decision)
-    stage = _stage(directory, old)
+    stage = _staging_folder(directory, old)
     aside = root / FORMER / old["node_id"]
     if not decision.get("aside"):
         if old.get("firewall"):  # The table is named after the old id, and would keep dropping later members' packets.
             Nft().remove_table(old["node_id"], old["listen"][1], old["before"])
         directory.write(f"{aside.relative_to(root)}/VERSION", f"{VERSION}\n".encode())
         for folder in (stage, aside.parent):
-            _give_to_owner(folder, root)
+            _chown_to_owner(folder, root)
         _move([each for each in _member_data(root, staying) if each != stage], aside)
         directory.write(REJOIN, json.dumps({**decision, "aside": True}).encode())
     if exists(stage / "new"):
@@ -330,7 +333,7 @@ def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
     return Rejoined(new["cluster"], new["name"], new["node_id"], old["node_id"], str(aside))
 
 
-def _stage(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
+def _staging_folder(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
     """Return the staging folder.
 
     It is named after the cluster, so that an attempt from before a `recover` is not continued.
@@ -340,7 +343,7 @@ def _stage(directory: DataDirectory, old: Mapping[str, Any]) -> Path:
 
 def _member_data(folder: Path, staying: Collection[str]) -> list[Path]:
     """Return the entries in `folder` that belong to the member. `staying` lists the extensions' folders."""
-    names = {each.name for each in folder.iterdir()}.difference(_STAYING, staying)
+    names = {each.name for each in folder.iterdir()}.difference(_HOST_ENTRIES, staying)
     return sorted(folder / name for name in names if not name.startswith(EVENTS))
 
 
@@ -352,7 +355,7 @@ def _move(entries: Sequence[Path], folder: Path) -> None:
         failpoints.reach("rejoin.move")
 
 
-def _give_to_owner(folder: Path, root: Path) -> None:
+def _chown_to_owner(folder: Path, root: Path) -> None:
     """If running as root, give everything in `folder` to the user that owns the data directory `root`.
 
     Symlinks are not followed, since that user can create them.

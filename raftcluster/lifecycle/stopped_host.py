@@ -39,7 +39,7 @@ SYSTEMD_TIMEOUT: Final = 1.0
 """Timeout in seconds for querying systemd about the unit."""
 _GOOD_RESULTS: Final = ("", "success", "exec-condition")
 """Results of a systemd unit that has not failed. The last one means that there was no node to start."""
-_DISPENSABLE: Final = {
+_OPTIONAL_PARTS: Final = {
     Part.MACHINES: "the record of the versions of the state machines that {0} has run",
     Part.LOCAL: "the settings below local/ that only {0} has",
 }
@@ -67,8 +67,8 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
         except StorageFailed as damage:
             return _without_identity(damage, launcher.me)
         return _with_node(directory, node)
-    except RaftclusterError as obstacle:
-        return _step_for_error("start-failed", obstacle, launcher.me)
+    except RaftclusterError as start_error:
+        return _step_for_error("start-failed", start_error, launcher.me)
     except OSError:  # This user may not look into the directory.
         return _step_for_error("not-permitted", error, launcher.me)
 
@@ -83,7 +83,7 @@ def step_instead_of_start(
     """
     if exists(directory.path / REMOVED):
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
-    if examination and examination.faults.keys() - _DISPENSABLE.keys():
+    if examination and examination.faults.keys() - _OPTIONAL_PARTS.keys():
         return _after_damage(directory, node, examination)
     evidence = read_evidence(directory, node["cluster_id"])
     if node["node_id"] in evidence.excluded:
@@ -109,7 +109,7 @@ def _after_damage(
     faults = examination.faults
     part, fault = next(iter(faults.items()))
     cause = f"the node of {me} cannot run, because {fault.message}"
-    if part in _DISPENSABLE:
+    if part in _OPTIONAL_PARTS:
         return Step("start-failed", cause, me, [_set_aside(directory, part, launcher)])
 
     recover = launcher.while_stopped(me, "recover")
@@ -118,7 +118,7 @@ def _after_damage(
         as_gone, restore = _alternatives_without_data(me)
         loss = Loss([], f"the changes that {me} lacks, if it lacks any")
         last_resort = restore if is_unreadable else Alternative(recover, [Condition("no-member")], loss)
-        return Step("start-failed", cause, me, [_put_back(faults[Part.TRUST], me), as_gone, last_resort])
+        return Step("start-failed", cause, me, [_restore_file(faults[Part.TRUST], me), as_gone, last_resort])
 
     standing = MemberStanding.UNACCEPTED if Part.CERTIFICATES in faults else MemberStanding.DAMAGED
     evidence = None if Part.RECEIPTS in faults else read_evidence(directory, node["cluster_id"])
@@ -138,11 +138,11 @@ def _set_aside(directory: DataDirectory, part: Part, launcher: Launcher) -> Alte
     """Return the alternative in which the operator moves `part` away and starts the node without it."""
     me = launcher.me
     move = HostCommand(me, "repair", f"move {directory.path / part} away")
-    loss = Loss([me], _DISPENSABLE[part].format(me)) if part in _DISPENSABLE else None
+    loss = Loss([me], _OPTIONAL_PARTS[part].format(me)) if part in _OPTIONAL_PARTS else None
     return Alternative([move, launcher.start(me)], (), loss)
 
 
-def _put_back(damage: RaftclusterError, me: str) -> Alternative:
+def _restore_file(damage: RaftclusterError, me: str) -> Alternative:
     return Alternative([HostCommand(me, "repair", f"put an intact copy of {damage.subject} back, and start the node")])
 
 
@@ -291,7 +291,7 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
 
 def _without_identity(damage: RaftclusterError, me: str) -> Step:
     """Return the step for a damaged node.json. Without that file, not even `rejoin` can use the directory."""
-    return Step("start-failed", damage.message, me, [_put_back(damage, me), *_alternatives_without_data(me)])
+    return Step("start-failed", damage.message, me, [_restore_file(damage, me), *_alternatives_without_data(me)])
 
 
 def _alternatives_without_data(me: str) -> list[Alternative]:

@@ -181,7 +181,7 @@ class Members:
             Rejected: Another member has the name (code `name-taken`), the name is invalid (`bad-name`), or a member
                 runs a version without this method (`feature-missing`).
         """
-        if self._is_done_already():
+        if self._has_earlier_attempt_succeeded():
             return self.get(new)
         member = self.get(old)
         name = plain_name(new)
@@ -394,7 +394,7 @@ class Members:
         member = self.get(name)
         end = time.monotonic() + deadline
         if member.role != role and (role == "observer" or roles.FEATURE in read(self._host).enabled):
-            self._begin_change_of_role(member, role, end, author, reason)
+            self._start_role_change(member, role, end, author, reason)
         if not _wait(lambda: self.get(member.node_id).role == role, end - time.monotonic()):
             raise Unavailable(
                 f"{member.name} is getting the role {role}, and that is not done within {deadline:g} s",
@@ -405,7 +405,7 @@ class Members:
 
     aset_role = twin(set_role)
 
-    def _begin_change_of_role(self, member: Member, role: str, end: float, author: str, reason: str) -> None:
+    def _start_role_change(self, member: Member, role: str, end: float, author: str, reason: str) -> None:
         """Validate and propose a role change. Retry temporary refusals until the monotonic time `end`."""
         while True:
             view = read(self._host)
@@ -458,7 +458,7 @@ class Members:
         # A retry inside `once` finds its member already removed. That member is the most recent one with this name.
         rows = read(self._host).members.values()
         namesakes = [row for row in rows if plain_name(name) in (row.name, row.node_id)]
-        if namesakes and all(row.role == "removed" for row in namesakes) and self._is_done_already():
+        if namesakes and all(row.role == "removed" for row in namesakes) and self._has_earlier_attempt_succeeded():
             return max(namesakes, key=lambda member: member.generation)
         member = self.get(name)
         self._check_removal(member)
@@ -481,7 +481,7 @@ class Members:
 
     aremove = twin(remove)
 
-    def _is_done_already(self) -> bool:
+    def _has_earlier_attempt_succeeded(self) -> bool:
         """Return True if this call is a retry inside a `once` block, and an earlier attempt succeeded.
 
         If the earlier attempt failed, raise its error.

@@ -299,13 +299,13 @@ def save(path: str | os.PathLike[str], content: Iterable[bytes]) -> None:
     """
     incomplete: list[BackupIncomplete] = []
 
-    def up_to_the_end() -> Iterator[bytes]:
+    def deferring_incomplete() -> Iterator[bytes]:
         try:
             yield from content
         except BackupIncomplete as error:
             incomplete.append(error)
 
-    _write(path, up_to_the_end())
+    _write(path, deferring_incomplete())
     if incomplete:
         raise incomplete[0]
 

@@ -249,14 +249,14 @@ def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None
     """
     ended = threading.Event()
     results: list[bool] = []
-    troubles: list[tuple[str, str]] = []
+    failures: list[tuple[str, str]] = []
 
     def on_done(result: bool) -> None:
         results.append(result)
         ended.set()
 
     def on_health(health: str, reason: str) -> None:
-        troubles.append((health, reason))
+        failures.append((health, reason))
         ended.set()
 
     store.on_health = on_health
@@ -264,7 +264,7 @@ def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None
         raise StorageFailed("the tables had failed", remedy="check the disk")
     write(on_done)
     ended.wait()
-    if troubles:
-        kind = StorageFull if troubles[0][0] == "full" else StorageFailed
-        raise kind(troubles[0][1], remedy="free disk space" if kind is StorageFull else "check the disk")
+    if failures:
+        kind = StorageFull if failures[0][0] == "full" else StorageFailed
+        raise kind(failures[0][1], remedy="free disk space" if kind is StorageFull else "check the disk")
     return results[0]

@@ -298,7 +298,7 @@ def recover(
                 _check_no_unnoticed_recovery(node, recovered)
             possible_loss = _possible_loss(directory, state, node["node_id"], answering, recovered, chosen)
             decision = _decide(directory, node, state, answering, confirm, force, [author, reason])
-            return replace(_carry_out(directory, node, state, decision, outlet), possible_loss=possible_loss)
+            return replace(_execute(directory, node, state, decision, outlet), possible_loss=possible_loss)
 
 
 def _open(
@@ -374,11 +374,11 @@ def _decide(
         "removed": sorted(each.name for each in others),
         "observers": sorted(each.name for each in others if each.role == "observer"),
         GIVEN_UP: {} if is_second_cluster else {each.name: [each.host, each.port] for each in others},
-        FORMER_KEYS: {each.name: [each.node_id, _pins_over_time(each, keystore)] for each in others},
+        FORMER_KEYS: {each.name: [each.node_id, _current_and_past_pins(each, keystore)] for each in others},
         "decided_at": int(time.time()),
         "why": why,
     }
-    _origin(decision, name, 0)  # Reject a malformed reason before storing the decision.
+    _audit_command(decision, name, 0)  # Reject a malformed reason before storing the decision.
     directory.write(RECOVER, (json.dumps(decision, indent=2, sort_keys=True) + "\n").encode())
     return decision
 
@@ -411,7 +411,7 @@ def _has_certificate(keystore: Keystore) -> bool:
     return True
 
 
-def _pins_over_time(member: Member, keystore: Keystore) -> list[str]:
+def _current_and_past_pins(member: Member, keystore: Keystore) -> list[str]:
     """Return the hex fingerprints of a member's current and earlier keys.
 
     A host that was rolled back to a snapshot may still use an earlier key.
@@ -536,7 +536,7 @@ def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, A
     return answers, recovered
 
 
-def _carry_out(
+def _execute(
     directory: DataDirectory,
     node: dict[str, Any],
     state: StoppedNode,
@@ -554,7 +554,7 @@ def _carry_out(
         member = view.live()[me]
         genesis = first_generation(keystore, generation, facts, member.name, (member.host, member.port), member.product)
         _sign(directory, keystore, former, facts, generation, decision["decided_at"])
-        state.found_cluster(genesis, _origin(decision, node["name"], state.last[0]), me, revision)
+        state.found_cluster(genesis, _audit_command(decision, node["name"], state.last[0]), me, revision)
     state.reset_log()
     assert state.anchor is not None, "the tables hold the new cluster"
     index = state.anchor.index
@@ -604,7 +604,7 @@ def _carry_out(
     )
 
 
-def _origin(decision: dict[str, Any], name: str, index: int) -> Any:
+def _audit_command(decision: dict[str, Any], name: str, index: int) -> Any:
     """Return the command that records the former cluster in the audit trail."""
     author, reason = decision["why"]
     return attributed(["recovered", decision["former"][0], index], author, name, reason)

@@ -98,7 +98,7 @@ class ScheduledBackups:
         self._content = content
         self._kinds = kinds
         self._clock = clock
-        self._form = f"{origin}-%Y%m%dT%H%M%SZ"
+        self._name_format = f"{origin}-%Y%m%dT%H%M%SZ"
         self._task = BackgroundTask("backup", self._step)
         self._job = Job(
             Supervision.current().jobs,
@@ -235,7 +235,7 @@ class ScheduledBackups:
             name = each.name.removeprefix(".").removesuffix(".part")
             if self._time_of(name) is not None and (each.name == f".{name}.part" or not each.stat().st_size):
                 each.unlink()
-        file = self._write(folder, datetime.fromtimestamp(now, UTC).strftime(self._form), wanted.with_mail)
+        file = self._write(folder, datetime.fromtimestamp(now, UTC).strftime(self._name_format), wanted.with_mail)
         outdated = [*files, file][: -wanted.keep]
         # The last complete backup may have the only copy of what an incomplete one lacks.
         spared = [each for each in files if each.name.endswith(_WITH_MAIL)][-1:] if _is_incomplete(file) else []
@@ -297,7 +297,7 @@ class ScheduledBackups:
     def _time_of(self, name: str) -> float | None:
         for ending in (_PLAIN, _WITH_MAIL, _INCOMPLETE):
             with suppress(ValueError):
-                return datetime.strptime(name, self._form + ending).replace(tzinfo=UTC).timestamp()
+                return datetime.strptime(name, self._name_format + ending).replace(tzinfo=UTC).timestamp()
         return None
 
 

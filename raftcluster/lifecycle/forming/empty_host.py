@@ -65,13 +65,13 @@ log = logging.getLogger("raftcluster.forming")
 REASON: Final = "formed from the list of peers"
 _FOR_HOSTS: Final = "waiting for other hosts"
 _FOR_NAME: Final = "waiting until its name and its address agree"
-_TRACES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
+_NODE_FILES: Final = ("node.json", "STARTED", MARKER, REJOIN, RESTORE, RECOVER)
 """Files that indicate a node, even a damaged one, or an operation that must be completed."""
 
 
 def is_empty(path: Path) -> bool:
     """Return True if the directory has no node. Leftovers of an interrupted `init` or `join` are ignored."""
-    return not any(os.path.lexists(path / name) for name in _TRACES)
+    return not any(os.path.lexists(path / name) for name in _NODE_FILES)
 
 
 class Waiting(NamedTuple):
@@ -133,9 +133,9 @@ class EmptyHost:
         # Why the last join failed. The next attempt waits until `_join_at`.
         self._failure = ""
         self._firewall_remedies: list[str] = []
-        self._take_entry(*roster.own_entry())
+        self._adopt_entry(*roster.own_entry())
         DataDirectory.begin(path, is_empty).close()
-        if not self._tombstone():
+        if not self._destroyed_reason():
             mark.note_roster()
         # TLS needs a certificate. This one need not be trusted, because the forming protocol's HMACs cover it.
         key = new_key()
@@ -161,7 +161,7 @@ class EmptyHost:
         finally:
             self._remove_table()
 
-    def _take_entry(self, name: str, listen: Address) -> None:
+    def _adopt_entry(self, name: str, listen: Address) -> None:
         """Take on the identity of the listed host `name`. Must not be called while this host is answering."""
         self._remove_table()
         self._name = name
@@ -194,7 +194,7 @@ class EmptyHost:
             else:
                 if entry != (self._name, self._listen):
                     self._blocker = Waiting("its entry in the list has just changed")
-                    return partial(self._take_entry, *entry)
+                    return partial(self._adopt_entry, *entry)
                 self._blocker = self._find_blocker()
             self._update_table()
             if self._blocker is not None:
@@ -237,7 +237,7 @@ class EmptyHost:
         return Waiting(f"its host name says {named[0]}, but it has the address of {self._name} ({remedy})", _FOR_NAME)
 
     def _reason_not_to_found(self) -> str:
-        return self._tombstone() or self._mark.reason_not_to_found(self._roster.name)
+        return self._destroyed_reason() or self._mark.reason_not_to_found(self._roster.name)
 
     def _survey(self) -> Iterator[tuple[str, FormingAnswer]]:
         """Ask the other listed voters for their state, and yield each name with its answer.
@@ -321,7 +321,7 @@ class EmptyHost:
 
     # ---- founding and joining
 
-    def _own(self) -> dict[str, Any]:
+    def _node_arguments(self) -> dict[str, Any]:
         place = {"node": self._name, "listen": self._listen, "advertise": self._roster.hosts[self._name]}
         return {**place, "product": self._product, "firewall": self._roster.firewall, "reason": REASON}
 
@@ -339,7 +339,7 @@ class EmptyHost:
             mail=self._roster.mail,
             two_hosts=self._is_one_of_two(),
             author=self._name,
-            **self._own(),
+            **self._node_arguments(),
         )
 
     def _is_one_of_two(self) -> bool:
@@ -356,7 +356,7 @@ class EmptyHost:
         token = protocol.token(self._roster, self._name, invited.text, invited.root_hash)
         address = self._roster.hosts[name]
         try:
-            self._join_cluster(self._path, address=address, token=token, progress=progress, **self._own())
+            self._join_cluster(self._path, address=address, token=token, progress=progress, **self._node_arguments())
         except (StorageRefusal, MissingPrivilege, AddressInUse):
             raise
         except RaftclusterError as error:
@@ -401,7 +401,7 @@ class EmptyHost:
         reason = self._reason_not_to_found() if blocker is None else blocker.text
         return FormingAnswer(WAIT, reason) if reason else FormingAnswer(EMPTY, self._name)
 
-    def _tombstone(self) -> str:
+    def _destroyed_reason(self) -> str:
         """Return a reason not to found the cluster if one of the same name was destroyed, or else "".
 
         Without this check, a restarted container would found a destroyed cluster again.

@@ -37,7 +37,7 @@ SECRET_FILE_BYTES: Final = 4 * KIB
 log = logging.getLogger("raftcluster.forming")
 
 SECRET_BYTES: Final = 32
-_DIFFERENT_BYTES: Final = 8
+_MIN_DISTINCT_BYTES: Final = 8
 _PLACEHOLDER: Final = re.compile(rb"\{\{.*\}\}|<%.*%>|\A\$\{.*\}\Z|\A\$\(.*\)\Z")
 """Matches an unexpanded Jinja, Helm, ERB or shell variable."""
 _NEW_SECRET: Final = "make one with `openssl rand -hex 32`, and copy it to every host"
@@ -130,8 +130,8 @@ class Roster:
 
         An existing cluster with such a secret keeps running with a warning, since release 0.2 accepted it.
         """
-        if flaw := _flaw(self.secret):
-            raise Refusal(f"the secret is too weak: {flaw}", subject="secret-file", remedy=_NEW_SECRET)
+        if weakness := _weakness(self.secret):
+            raise Refusal(f"the secret is too weak: {weakness}", subject="secret-file", remedy=_NEW_SECRET)
 
     @property
     def hello(self) -> dict[str, Value]:
@@ -166,11 +166,11 @@ class Roster:
         host, port = self.hosts[found[0]]
         wildcard, _ = listening_for(("0.0.0.0", port), host)
         return found[0], self.listen or (
-            host if is_loopback(host) else self._second_address(found[0]) or wildcard,
+            host if is_loopback(host) else self._secondary_address(found[0]) or wildcard,
             port,
         )
 
-    def _second_address(self, own: str) -> str:
+    def _secondary_address(self, own: str) -> str:
         """Return this host's listed address if outgoing connections would use a different one, or else "".
 
         The other hosts admit only the listed address, and a node connects from the address on which it listens.
@@ -242,11 +242,11 @@ def _secret(file: str) -> bytes:
     text = "".join(to_text(secret).split())
     if text.isprintable() and (text.isascii() or text.encode() in b"".join(secret.split())):
         secret = text.encode()
-    if len(secret) < SECRET_BYTES or len(set(secret)) < _DIFFERENT_BYTES:
+    if len(secret) < SECRET_BYTES or len(set(secret)) < _MIN_DISTINCT_BYTES:
         problem = f"it needs {SECRET_BYTES} random bytes or characters"
         raise Refusal(f"the secret in {file} is too weak: {problem}", subject="secret-file", remedy=_NEW_SECRET)
-    if flaw := _flaw(secret):
-        log.warning("the secret in %s is too weak: %s; %s", file, flaw, _NEW_SECRET)
+    if weakness := _weakness(secret):
+        log.warning("the secret in %s is too weak: %s; %s", file, weakness, _NEW_SECRET)
     if is_public:
         log.warning("every user of this host can read the secret %s, which is worth a membership: chmod o-r", file)
     return secret
@@ -267,7 +267,7 @@ def _permission_remedy(file: str) -> str:
     )
 
 
-def _flaw(secret: bytes) -> str:
+def _weakness(secret: bytes) -> str:
     """Return why a secret that is long enough is still easy to guess, or "" if no reason is known."""
     if _PLACEHOLDER.search(secret) and secret.isascii():
         return "it has a placeholder that a template or a shell has not replaced"

@@ -440,7 +440,7 @@ class Admission:
                 remedy="synchronise both clocks (chrony, systemd-timesyncd)",
             )
 
-    def _check_turn(self, returning: Member) -> None:
+    def _check_can_readmit(self, returning: Member) -> None:
         """Raise `Rejected` if a generation for `returning` would fail, or would cut off a member that is catching up.
 
         A member that is catching up cannot take part in a generation, so it would lose its links and its partial copy
@@ -502,7 +502,7 @@ class Admission:
         else:
             command = ["return", str(uuid.uuid4()), node_id, accepted_pins[-1], request]
             command = attributed(command, member.name, peer_host(stream), READMISSION_REASON)
-            number = self.begin(command, _progress(stream), lambda: self._check_turn(member))
+            number = self.begin(command, _progress(stream), lambda: self._check_can_readmit(member))
         self._send_bundle(stream, node_id, number, {*proven, request_fingerprint(request)})
         log.info("%s (%s) was readmitted from %s, generation %d", member.name, node_id, stream.address, number)
 

@@ -383,12 +383,12 @@ class JoinRequestFile:
     def of(cls, values: Mapping[str, Any]) -> Self:
         """Build a request from a mapping of its fields. Raises `Rejected` if they are malformed."""
         if set(values) != {declared.name for declared in fields(cls)}:
-            raise _no_request()
+            raise _invalid_request_file()
         # All other fields are strings.
         kinds = {"port": int, "schema": int, "machines": dict, "features": list, "request": bytes}
         for name, value in values.items():
             if not isinstance(value, kinds.get(name, str)) or isinstance(value, bool):
-                raise _no_request()
+                raise _invalid_request_file()
         return cls(**values)
 
 
@@ -434,15 +434,15 @@ def write_request(
 def read_request(content: Value) -> JoinRequestFile:
     """Parse a request file's content. Raises `Rejected` when it is malformed or not signed by the request's own key."""
     if not isinstance(content, bytes):
-        raise _no_request()
+        raise _invalid_request_file()
     try:
         context, about, public, signature = unpack(content)
         request = JoinRequestFile.of(about)
         pin = request_fingerprint(request.request)
     except (FrameError, ValueError, TypeError) as error:
-        raise _no_request() from error
+        raise _invalid_request_file() from error
     if context != REQUEST_CONTEXT or not isinstance(public, bytes) or key_fingerprint(public) != pin:
-        raise _no_request()
+        raise _invalid_request_file()
     verify_key(public, pack([REQUEST_CONTEXT, about]), signature)
     return request
 
@@ -504,12 +504,12 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
                 "wrong-bundle", f"{file} is for another host", subject=str(file), remedy="carry the right one"
             )
         keystore = Keystore(directory, bundle.facts.cluster_id, node_id)
-        joined = store_member(bundle, directory, keystore, node_id, node, _whole)
+        joined = store_member(bundle, directory, keystore, node_id, node, _trust_whole_chain)
         (directory.path / "request.json").unlink()
     return joined
 
 
-def _whole(links: Sequence[ManifestLink]) -> list[ManifestLink]:
+def _trust_whole_chain(links: Sequence[ManifestLink]) -> list[ManifestLink]:
     """Return the whole chain as trusted, because the operator compares the root's fingerprint by hand.
 
     Raises `Rejected` if the first link has a root that did not sign its manifest.
@@ -519,5 +519,5 @@ def _whole(links: Sequence[ManifestLink]) -> list[ManifestLink]:
     return list(links)
 
 
-def _no_request() -> Exception:
+def _invalid_request_file() -> Exception:
     return rejected("malformed", "that is no request file", remedy="make it with: raftcluster certs request FILE")

@@ -184,7 +184,7 @@ class Reconciler(Background):
         self._trust = keystore.trust()
         # Receives the outcome of the current proposal.
         self._answers: SimpleQueue[RaftclusterError | None] = SimpleQueue()
-        self._troubles: dict[str, str] = {}
+        self._alarms: dict[str, str] = {}
         # When each peer's link was last replaced. Each link is replaced at most once per interval.
         self._relinked: dict[str, float] = {}
         # When any link was last replaced, or this node's certificate last changed.
@@ -226,7 +226,7 @@ class Reconciler(Background):
 
     def troubles(self) -> dict[str, str]:
         """Return the messages of the active alarms, by code. May be called from any thread."""
-        return dict(self._troubles)
+        return dict(self._alarms)
 
     def on_moved(self, node_id: str, address: Address) -> None:
         """Link with a member at a newly reported address until its address in the tables changes.
@@ -263,8 +263,8 @@ class Reconciler(Background):
             return self._interval_s
         view = self._host.query("cluster", ClusterView.read)
         self._configure_links(view)
-        self._keep_chain(view)
-        self._keep_name(view)
+        self._store_chain(view)
+        self._store_name(view)
         troubles: dict[str, str] = {}
         pause = self._interval_s
         is_cut_off = False
@@ -288,16 +288,16 @@ class Reconciler(Background):
             else:
                 pause = min(pause, RELINK_INTERVAL if isinstance(action, actions.Relink) else PAUSE_AFTER_ACTION)
         for code, text in troubles.items():
-            if self._troubles.get(code) != text:
+            if self._alarms.get(code) != text:
                 log.warning("%s", text)
-        self._troubles = troubles
+        self._alarms = troubles
         return pause
 
     def _step(self) -> float:
         try:
             return self.step()
         except (RaftclusterError, OSError) as error:  # The replica or the disk failed, at least for now.
-            self._troubles = {_code(error): str(error)}
+            self._alarms = {_code(error): str(error)}
             return self._interval_s
 
     def _applied(self, index: int) -> None:
@@ -382,14 +382,14 @@ class Reconciler(Background):
             self._links.configure(wanted)
             self._trust = trust
 
-    def _keep_chain(self, view: ClusterView) -> None:
+    def _store_chain(self, view: ClusterView) -> None:
         """Copy the manifest chain to a file, in case this node has to be readmitted later."""
         if view.head is None or view.revision < self._trust.revision or view.head.manifest == self._head:
             return
         self._keystore.keep_chain(self._host.query("cluster", lambda tables, now: ClusterTables(tables).links()))
         self._head = view.head.manifest
 
-    def _keep_name(self, view: ClusterView) -> None:
+    def _store_name(self, view: ClusterView) -> None:
         """Store this node's new name, if the tables have one."""
         me = view.members.get(self._host.id)
         if me is not None and me.name != self._name and view.revision >= self._trust.revision:

@@ -36,7 +36,7 @@ from raftcluster.membership.trust.manifests import is_endorsed
 
 SOME_MEMBER: Final = "MEMBER"
 """Placeholder for a host whose name is not known here."""
-_MOST_MEMBERS_NAMED: Final = 3
+_MAX_MEMBERS_NAMED: Final = 3
 """Maximum number of members that a condition lists by name.
 
 With more members, the condition refers to the status instead, so that the advice fits on one screen.
@@ -107,9 +107,9 @@ class Situation:
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of the given standings. Those most likely to have all the data come first."""
         names = [name for name, standing in self.standings.items() if standing in standings]
-        return sorted(names, key=lambda name: (self._doubts(name), name))
+        return sorted(names, key=lambda name: (self._staleness(name), name))
 
-    def _doubts(self, name: str) -> tuple[bool, ...]:
+    def _staleness(self, name: str) -> tuple[bool, ...]:
         """Return a sort key that puts members that may lack data last.
 
         The key has one flag for each sign of missing data, starting with the strongest.
@@ -161,8 +161,8 @@ def next_step(situation: Situation) -> Step | None:
     ]
     if not in_order:
         return None
-    if situation.obstacle is None and _knows_too_little(situation):
-        return _defer(situation)
+    if situation.obstacle is None and _may_have_stale_view(situation):
+        return _refer_to_member(situation)
     return step_for(situation, in_order[0])
 
 
@@ -176,7 +176,7 @@ def step_for(situation: Situation, name: str) -> Step:
         case MemberStanding.RECOVERED:
             return _follow_recovery(situation, name)
         case MemberStanding.ORIGINAL:
-            return _give_way(situation, name)
+            return _yield_to_original(situation, name)
         case MemberStanding.REMOVED | MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
@@ -187,7 +187,7 @@ def step_for(situation: Situation, name: str) -> Step:
         case MemberStanding.OUTSIDE | MemberStanding.UP:
             return _wait_for_link(situation, name)
         case _:
-            return _go_on_without(situation, name)
+            return _handle_lost_data(situation, name)
 
 
 def step_for_outsider(situation: Situation, outsider: Outsider) -> Step:
@@ -239,7 +239,7 @@ def _step(
     return Step(situation.standings[name].code, situation.describe(name) + detail, host, alternatives, if_gone)
 
 
-def _knows_too_little(situation: Situation) -> bool:
+def _may_have_stale_view(situation: Situation) -> bool:
     """Return True if this host should refer the operator to a running member instead of giving advice itself.
 
     That is the case if its view of the cluster may be out of date, so that it cannot tell whether it can be replaced.
@@ -259,7 +259,7 @@ def _knows_too_little(situation: Situation) -> bool:
             return False
 
 
-def _defer(situation: Situation) -> Step:
+def _refer_to_member(situation: Situation) -> Step:
     """Return the step that refers this host's operator to a running member."""
     me = situation.me
     member = situation.having(MemberStanding.UP)[0]
@@ -346,7 +346,7 @@ def _summary(situation: Situation, members: Collection[str], words: str) -> str:
     members.
     """
     is_running = situation.standings[situation.me] is MemberStanding.UP
-    return words if is_running and len(members) > _MOST_MEMBERS_NAMED else ""
+    return words if is_running and len(members) > _MAX_MEMBERS_NAMED else ""
 
 
 def _wait_for_link(situation: Situation, name: str) -> Step:
@@ -369,7 +369,7 @@ def _follow_recovery(situation: Situation, name: str) -> Step:
     return _step(situation, name, me, alternatives, detail=f", and {me} still belongs to the old one")
 
 
-def _give_way(situation: Situation, name: str) -> Step:
+def _yield_to_original(situation: Situation, name: str) -> Step:
     """Return the step for this host if it was recovered or restored while the original cluster still works."""
     me = situation.me
     later = HostCommand(name, "repair", f"once {me} accepts changes, invite this host there, and let it rejoin")
@@ -412,15 +412,15 @@ def _choose(situation: Situation, name: str) -> Step:
     return _step(situation, name, name, alternatives, if_gone=_if_gone(situation, name))
 
 
-def _go_on_without(situation: Situation, name: str) -> Step:
+def _handle_lost_data(situation: Situation, name: str) -> Step:
     """Return the step for a member whose data is lost."""
     if situation.can_change_members(MemberStanding.UP):
         return _replace(situation, name)
     if silent := _silent_non_observers(situation):
         return _start(situation, silent[0])
-    hindered = (MemberStanding.FULL, MemberStanding.OUTSIDE, MemberStanding.FORKED)
-    if situation.can_change_members(MemberStanding.UP, *hindered):  # `recover` refuses while a majority answers.
-        return step_for(situation, situation.having(*hindered)[0])
+    impaired = (MemberStanding.FULL, MemberStanding.OUTSIDE, MemberStanding.FORKED)
+    if situation.can_change_members(MemberStanding.UP, *impaired):  # `recover` refuses while a majority answers.
+        return step_for(situation, situation.having(*impaired)[0])
     if foreign := situation.having(MemberStanding.FOREIGN):  # That may be the cluster that replaced this one.
         return _choose(situation, foreign[0])
     # An observer may have newer data, or be stopped for its own recovery. Try only one, because there may be dozens.

@@ -222,7 +222,7 @@ class RecoveryInquiry(Background):
         self._quorum = quorum
         self._suspend = suspend
         self._listed = listed
-        self._look_s = look_s
+        self._poll_interval_s = look_s
         # Monotonic time of the next query, keyed by a member's id or another host's name.
         self._due: dict[str, float] = {}
         # Members that now belong to another cluster, by id.
@@ -286,7 +286,7 @@ class RecoveryInquiry(Background):
         effect = ", and accepts no changes" if self._reason_to_suspend() else ""
         keep = f"run raftcluster members remove {other}" if self._can_remove else "stop it and run raftcluster recover"
         return (
-            f"{'; '.join(sentences)}. {me} still belongs to the old cluster{effect}. {_way_to_move(me, other)}. "
+            f"{'; '.join(sentences)}. {me} still belongs to the old cluster{effect}. {_move_advice(me, other)}. "
             f"To keep the data of {me} instead, {keep} there, and let {other} rejoin"
         )
 
@@ -306,10 +306,10 @@ class RecoveryInquiry(Background):
     def _step(self) -> float:
         view = self._host.query("cluster", ClusterView.read)
         if view.facts is not None:
-            self._look(view, view.facts.cluster_id)
-        return self._look_s
+            self._poll(view, view.facts.cluster_id)
+        return self._poll_interval_s
 
-    def _look(self, view: ClusterView, cluster_id: str) -> None:
+    def _poll(self, view: ClusterView, cluster_id: str) -> None:
         """Query each unlinked member, and each host that should be a member, whose next query is due."""
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: member for node_id, member in view.live().items() if node_id not in linked}
@@ -317,8 +317,8 @@ class RecoveryInquiry(Background):
         outside |= given_up_members(self._node, view)
 
         # Findings about a host are valid only while that host is still missing or outside.
-        self._keep({node_id: member for node_id, member in self._recovered.items() if node_id in missing})
-        self._give_way_to({name: host for name, host in self.prevailing.items() if name in outside})
+        self._store_recovered({node_id: member for node_id, member in self._recovered.items() if node_id in missing})
+        self._yield_to({name: host for name, host in self.prevailing.items() if name in outside})
 
         has_quorum = True
         if missing:
@@ -332,7 +332,7 @@ class RecoveryInquiry(Background):
 
         # A host that has just gone missing is not queried until the next poll.
         now = time.monotonic()
-        self._due = {key: self._due.get(key, now + self._look_s) for key in [*missing, *outside]}
+        self._due = {key: self._due.get(key, now + self._poll_interval_s) for key in [*missing, *outside]}
         self._other_clusters = {key: text for key, text in self._other_clusters.items() if key in self._due}
         self._standings = {node_id: standing for node_id, standing in self._standings.items() if node_id in missing}
         for key, due in self._due.items():
@@ -343,7 +343,7 @@ class RecoveryInquiry(Background):
                 else:
                     self._other_clusters[key] = self._ask_outsider(key, outside[key], cluster_id)
 
-    def _keep(self, recovered: dict[str, _RecoveredMember]) -> None:
+    def _store_recovered(self, recovered: dict[str, _RecoveredMember]) -> None:
         """Store which members belong to another cluster, and suspend or resume this node accordingly."""
         if recovered != self._recovered:
             self._recovered = recovered
@@ -360,7 +360,7 @@ class RecoveryInquiry(Background):
             return ""
         if statement := RecoveryStatement.checked(greeting.get(STATEMENT), cluster_id, member.node_id, member.pins):
             recovered = _RecoveredMember(member.name, statement.cluster_id, greeting.get(GIVEN_UP) is True)
-            self._keep({**self._recovered, member.node_id: recovered})
+            self._store_recovered({**self._recovered, member.node_id: recovered})
             return ""
         if self._recovered:  # The member followed the recovered one, so that cluster is not a mistake.
             return ""
@@ -375,19 +375,19 @@ class RecoveryInquiry(Background):
         greeting = self._greeting(address)
         others = {other: host for other, host in self.prevailing.items() if other != name}
         if greeting is not None and self._is_later_recovery(name, greeting):
-            self._give_way_to({**others, name: PrevailingHost(MemberStanding.RECOVERED, address)})
+            self._yield_to({**others, name: PrevailingHost(MemberStanding.RECOVERED, address)})
             return (
                 f"{name} was recovered after {self._host.name}, which accepts no changes while {name} runs. "
-                f"{_way_to_move(self._host.name, name)}. To keep this cluster instead, stop {name}, and let it rejoin"
+                f"{_move_advice(self._host.name, name)}. To keep this cluster instead, stop {name}, and let it rejoin"
             )
         # The timer runs only while the host makes the claim in every answer, and restarts after an interruption.
         since = self._original_since.pop(name, time.monotonic())
         if greeting is not None and self._is_working_original(name, greeting):
             self._original_since[name] = since
         if name in self._original_since and time.monotonic() - since >= GIVE_WAY_DELAY:
-            self._give_way_to({**others, name: PrevailingHost(MemberStanding.ORIGINAL, address)})
+            self._yield_to({**others, name: PrevailingHost(MemberStanding.ORIGINAL, address)})
             return f"{self._reason_to_suspend()}. Stop the side whose data you give up, and let it rejoin"
-        self._give_way_to(others)
+        self._yield_to(others)
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
         me = self._host.name
@@ -396,7 +396,7 @@ class RecoveryInquiry(Background):
         is_rival = greeting.get(ACCEPTS_CHANGES) is True and not is_former and name not in self._original_since
         self._outsiders[name] = Outsider(name, sockets.text(address), is_rival)
         if is_former:
-            return f"{name} still runs the cluster from which {me} was recovered. {_way_to_move(name, me)}"
+            return f"{name} still runs the cluster from which {me} was recovered. {_move_advice(name, me)}"
         if name not in self._listed and STATEMENT not in greeting:  # The host was repurposed.
             return ""
         return (
@@ -429,7 +429,7 @@ class RecoveryInquiry(Background):
         _, pins = recovery.get(FORMER_KEYS, {}).get(name, ("", []))
         return greeting.get(ACCEPTS_CHANGES) is True and (name in self._listed or greeting[_PIN] in pins)
 
-    def _give_way_to(self, prevailing: dict[str, PrevailingHost]) -> None:
+    def _yield_to(self, prevailing: dict[str, PrevailingHost]) -> None:
         if prevailing != self.prevailing:
             self.prevailing = prevailing
             self._suspend(self._reason_to_suspend())
@@ -451,7 +451,7 @@ class RecoveryInquiry(Background):
             abort()
 
 
-def _way_to_move(name: str, recovered: str) -> str:
+def _move_advice(name: str, recovered: str) -> str:
     return (
         f"To move {name} to the recovered cluster, run raftcluster invite {name} on {recovered}, then stop {name} and "
         "run raftcluster rejoin --invited ADDRESS there, which sets its later changes aside"
