@@ -211,11 +211,11 @@ def existing_node(
     check_node(node, file)
     if name not in (None, node["name"]) or cluster not in (None, node["cluster"]):
         text = f"{path} has another node: {node['name']} of cluster {node['cluster']}"
-        raise StorageRefusal(text, subject=str(path), remedy="give these names, or name another directory")
+        raise StorageRefusal(text, subject=str(path), remedy="use these names, or choose another directory")
     if mail not in (None, has_mail(node)):
         kind = "with" if has_mail(node) else "without"
         text = f"{path} has a node of cluster {node['cluster']}, which was created {kind} mail"
-        remedy = f"that cannot be changed: ask for a cluster {kind} mail, or name another directory"
+        remedy = f"that cannot be changed: ask for a cluster {kind} mail, or choose another directory"
         raise StorageRefusal(text, subject=str(path), remedy=remedy)
     return {
         "cluster": node["cluster"],

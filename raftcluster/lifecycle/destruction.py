@@ -49,7 +49,7 @@ _PLAN_REQUESTS: Final[Mapping[bool, dict[str, Value]]] = {
 }
 """The message that requests a member's teardown plan, for each value of `keep_software`."""
 UNREACHED: Final = (
-    "is down: when it returns it asks the other hosts for the tombstone and does all of this by itself; "
+    "is down: when it returns it asks the other hosts for the tombstone and does all of this automatically; "
     "or hand it the file: raftcluster destroy --tombstone FILE"
 )
 
@@ -126,7 +126,7 @@ class ClusterDestruction:
             stream.send(_PLAN_REQUESTS[keep_software])
             answer = stream.receive()
         if not isinstance(answer, dict) or not isinstance(steps := answer.get("answer"), list):
-            raise FrameError("the answer is no plan", subject=peer)
+            raise FrameError("the answer is not a plan", subject=peer)
         return [str(each) for each in steps]
 
     def answer_plan(self, request: Value) -> Value:
@@ -196,7 +196,7 @@ class ClusterDestruction:
         """
         if set(request) == {"tombstone"} and isinstance(request["tombstone"], str):
             return find_tombstone(self._directory.path, request["tombstone"])
-        raise Rejected("that is no request that is answered here", subject=stream.address)
+        raise Rejected("unsupported request", subject=stream.address)
 
 
 def start_teardown(work: Callable[[], None]) -> None:
@@ -208,7 +208,7 @@ def start_teardown(work: Callable[[], None]) -> None:
     try:
         threading.Thread(target=work, name="raftcluster-wipe", daemon=False).start()
     except RuntimeError as error:
-        text = f"the teardown cannot begin: {error}"
+        text = f"the teardown cannot start: {error}"
         raise Unavailable(text, subject="thread", remedy="allow this process more threads") from error
 
 
@@ -256,7 +256,7 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
     except PermissionError as error:
         raise MissingPrivilege(f"{path}: {error.strerror}", subject=str(path), remedy="run as its owner") from error
     except OSError as error:
-        raise Refusal(f"{path}: {error}", subject=str(path), remedy="mend it, then start the node again") from error
+        raise Refusal(f"{path}: {error}", subject=str(path), remedy="fix that, then start the node again") from error
     finally:
         recorder.close()
 
@@ -268,7 +268,7 @@ def refuse_destroyed(path: str | os.PathLike[str], outlet: SystemLog | None, nft
         raise Refusal(
             f"the cluster of {path} was destroyed; what was left of it here has been removed",
             subject=str(path),
-            remedy="raftcluster init or join makes a new one",
+            remedy="raftcluster init or join creates a new one",
         )
 
 
@@ -312,7 +312,7 @@ def bury(
                     destruction_recorder.mark(event_id, statement.keep_software)
                 except OSError as error:
                     raise Refusal(
-                        f"{path}: {error}", subject=str(path), remedy="mend the disk, then repeat it"
+                        f"{path}: {error}", subject=str(path), remedy="repair the disk, then try again"
                     ) from error
     finish(path, outlet=outlet, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.

@@ -115,14 +115,14 @@ def read(directory: DataDirectory) -> MachineRecord | None:
     try:
         return None if content is None else _parse(content)
     except (TypeError, AttributeError) as error:
-        raise damaged(file, "it is no record of state machines") from error
+        raise damaged(file, "it is not a record of state machines") from error
 
 
 def _parse(content: dict[str, Any]) -> MachineRecord:
     record = MachineRecord(**content)
     numbers = [*record.schemas.values(), *record.position]
     if not all(type(each) is int for each in numbers) or not all(type(each) is str for each in record.migrating):
-        raise TypeError("a value of another type")
+        raise TypeError("a value has the wrong type")
     return record if record.former is None else replace(record, former=_parse(content["former"]))
 
 

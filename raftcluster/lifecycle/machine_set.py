@@ -153,7 +153,7 @@ class MachineSet:
                 raise DataVersion(
                     (
                         f"{holder} was run with schema {schema} of the state machine {name!a:.80}, "
-                        f"this is schema {running[name]}"
+                        f"but this program has schema {running[name]}"
                     ),
                     subject=name,
                     remedy="install the version that wrote it",

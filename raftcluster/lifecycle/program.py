@@ -61,7 +61,7 @@ def _instance(given: object) -> Extension:
         if kind.severity not in SEVERITIES:
             raise invalid("severity", kind.severity, f"give the event {kind.name} one of {', '.join(SEVERITIES)}")
     if not all(map(_FOLDER.fullmatch, extension.folders)):
-        raise invalid("folders", extension.folders, "give a list of names with lower case letters, digits, _ and -")
+        raise invalid("folders", extension.folders, "give a list of names with lowercase letters, digits, _ and -")
     return extension
 
 

@@ -74,7 +74,7 @@ _RECOVER: Final = "start a majority of the other members; if their data is lost 
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
 _INVITE: Final = (
     "on a running member: raftcluster invite {0}; then here: raftcluster rejoin --invited; "
-    "a host that is not to vote needs invite --observer"
+    "a host that should not vote needs invite --observer"
 )
 _TOO_FEW_MEMBERS: Final = ("no-quorum", "endorsement-needed")
 """Refusal codes meaning that too few members are running."""
@@ -82,7 +82,7 @@ _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
     **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), _INVITE),
     "no-quorum": _RECOVER,
-    "token-name": "if {0} was renamed, give its present name with --node",
+    "token-name": "if {0} was renamed, give its current name with --node",
 }
 """The remedy for a rejoining node, by refusal code. {0} is the node's name."""
 
@@ -173,7 +173,9 @@ def rejoin(
                 DataDirectory.look(_staging_folder(directory, old) / "new").read_node()["cluster_id"]
                 != old["cluster_id"]
             ):
-                progress(f"warning: {old['name']} moves to another cluster; what only its former one had is set aside")
+                progress(
+                    f"warning: {old['name']} is moving to another cluster; data only in its former one is set aside"
+                )
                 if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
                     _save_records(directory, old, MachineSet(machines, chosen), tables, progress)
             directory.write(REJOIN, json.dumps({"node": old}).encode())
@@ -294,7 +296,7 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
         why = "; ".join(each.message for each in errors) or "it knows no other member"
         remedy = _RECOVER if is_untouched else f"run it again; if no member answers, {_RECOVER}"
         if errors:
-            remedy += ". If they run, check the network path to them"
+            remedy += ". If they are running, check the network path to them"
             remedy += f". If {name} was removed, firewalls keep it out; {_INVITE.format(name)}"
         return Unavailable(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: (each.code == "older-version", each.code == "no-quorum"))

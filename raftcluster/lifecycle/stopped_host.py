@@ -126,7 +126,7 @@ def _after_damage(
         directory, node, standing, ask=True, has_app=has_app, evidence=evidence, is_unreadable=is_unreadable
     )
     if step.code == "data-lost" and not is_unreadable:  # What is left here may be newer than the last backup.
-        unread = Loss([me], "the changes that can no longer be read; recover shows first what is left")
+        unread = Loss([me], "the changes that can no longer be read; recover first shows what is left")
         keep_rest = Alternative(recover, (), unread if examination.data_fault else None)
         step = replace(step, alternatives=[keep_rest, *step.alternatives])
     elif step.code == "data-lost" and examination.has_whole_log:
@@ -143,7 +143,7 @@ def _set_aside(directory: DataDirectory, part: Part, launcher: Launcher) -> Alte
 
 
 def _restore_file(damage: RaftclusterError, me: str) -> Alternative:
-    return Alternative([HostCommand(me, "repair", f"put an intact copy of {damage.subject} back, and start the node")])
+    return Alternative([HostCommand(me, "repair", f"restore an intact copy of {damage.subject}, and start the node")])
 
 
 def _examine_if_unused(directory: DataDirectory) -> DirectoryReport | None:
@@ -174,7 +174,7 @@ def _hanging(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
     restart = launcher.restart(launcher.me)
     if not launcher.has_service:  # Without systemd, nothing kills a process that does not exit.
         holder = lock_holder(path) or "PID"
-        restart = restart._replace(text=f"{restart.text}; if its process does not end, run kill -KILL {holder}")
+        restart = restart._replace(text=f"{restart.text}; if its process does not exit, run kill -KILL {holder}")
     return simple_step("hangs", cause, restart)
 
 
@@ -184,7 +184,7 @@ def _with_node(directory: DataDirectory, node: Mapping[str, Any]) -> Step:
     launcher = stored_launcher(path, node)
     me = launcher.me
     if os.statvfs(path).f_flag & os.ST_RDONLY:
-        repair = "see in dmesg whether that disk has failed, repair it, and mount it writable"
+        repair = "check in dmesg whether that disk has failed, repair it, and mount it writable"
         return _repair_and_start("read-only", f"{path} is on a read-only file system", repair, launcher)
     examination = _examine_if_unused(directory)
     if step := step_instead_of_start(directory, node, examination):
@@ -243,9 +243,9 @@ def _failed_service(launcher: Launcher) -> Step | None:
     result = _output_of("systemctl", "show", "--property=Result", "--value", UNIT)
     if result in _GOOD_RESULTS:
         return None
-    reason = f"its service has ended with the result {result}"
+    reason = f"its service exited with the result {result}"
     if result == "exit-code" and (line := _output_of("journalctl", f"_SYSTEMD_UNIT={UNIT}", "-qn1", "--output=cat")):
-        reason += f" and the words {line!r}"
+        reason += f" and the message {line!r}"
     repair = "look for the reason with journalctl -u raftcluster, and correct it"
     return _repair_and_start("start-failed", reason, repair, launcher)
 
@@ -280,10 +280,10 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
         return failed
     cause = f"{path} holds no node" if exists(path) else f"{path} does not exist"
     if marks or _setting(path, "peers"):
-        cause += ", but this host has a list of peers, and joins them by itself"
+        cause += ", but this host has a list of peers, and joins them automatically"
         return simple_step("stopped", cause, launcher.start(me))
     choices = (
-        "name another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
+        "choose another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
     )
     alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_alternatives_without_data(me)]
     return Step("no-node", cause, me, alternatives)
@@ -310,7 +310,7 @@ def _waiting(error: RaftclusterError, me: str) -> Step:
     """Return the step for a host that is waiting for the others on its roster. `error` says why it is waiting."""
     same_roster = HostCommand(me, "roster", "give all hosts the same list and the same secret, and restart them")
     alternatives = [
-        Alternative([HostCommand(me, "wait", "do what the cause asks for, or wait")]),
+        Alternative([HostCommand(me, "wait", "follow the instructions in the cause, or wait")]),
         Alternative([same_roster], [Condition("rosters-differ")]),
         # A reinstalled host does not know that it was a member.
         restore_backup(me, Condition("no-member")),

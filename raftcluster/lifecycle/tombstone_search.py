@@ -92,7 +92,7 @@ class TombstoneSearch(Background):
         try:
             self._on_found(data, source)
         except RaftclusterError as error:
-            log.warning("no tombstone of this cluster from %s: %s", source, error)
+            log.warning("no valid tombstone for this cluster from %s: %s", source, error)
             return False
         return True
 

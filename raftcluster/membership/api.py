@@ -118,7 +118,7 @@ class Members:
         """
         member = read(self._host).named(plain_name(name))
         if member is None:
-            raise rejected("no-member", f"{name} is no member", subject=name, remedy="see `raftcluster members`")
+            raise rejected("no-member", f"{name} is not a member", subject=name, remedy="see `raftcluster members`")
         return member
 
     aget = twin(get)
@@ -188,7 +188,7 @@ class Members:
         if name != member.name:
             check_name(name)
             if read(self._host).named(name) is not None:
-                raise rejected("name-taken", f"{name} is a member already", subject=name, remedy="choose another name")
+                raise rejected("name-taken", f"{name} is already a member", subject=name, remedy="choose another name")
             self.enable_feature(RENAME_MEMBER)
             self._on_renaming(member.name, name, author)
             administer(self._host, ["name", member.node_id, name], author, reason)
@@ -319,7 +319,7 @@ class Members:
         if any(member.name == plain_name(name) for member in view.live().values()):
             raise rejected(
                 "name-taken",
-                f"{name} is a member already",
+                f"{name} is already a member",
                 subject=name,
                 remedy=f"choose another name; {emptied_remedy(name)}",
             )
@@ -345,15 +345,15 @@ class Members:
         sources = to_names(addresses)
         for address in sources:
             if not is_address(address):
-                raise rejected("bad-address", f"{address[:80]!r} is no IP address", subject=address[:80])
+                raise rejected("bad-address", f"{address[:80]!r} is not an IP address", subject=address[:80])
         if not sources and self._resolve is not None:
             sources = self._resolve(name)
             if not sources:
                 raise rejected(
                     "no-address",
-                    f"{name} resolves to no address, and the firewall rules admit known addresses only",
+                    f"{name} does not resolve to an address, and the firewall rules admit only known addresses",
                     subject=name,
-                    remedy="name the host's address: --address",
+                    remedy="specify the host's address with --address",
                 )
         return sources[:MAX_INVITED_ADDRESSES]
 
@@ -390,16 +390,16 @@ class Members:
                 continues with it. To cancel it, request the previous role.
         """
         if role not in roles.ROLES:
-            raise rejected("bad-role", f"{role!r:.80} is no role", subject="role", remedy="say voter or observer")
+            raise rejected("bad-role", f"{role!r:.80} is not a role", subject="role", remedy="use voter or observer")
         member = self.get(name)
         end = time.monotonic() + deadline
         if member.role != role and (role == "observer" or roles.FEATURE in read(self._host).enabled):
             self._start_role_change(member, role, end, author, reason)
         if not _wait(lambda: self.get(member.node_id).role == role, end - time.monotonic()):
             raise Unavailable(
-                f"{member.name} is getting the role {role}, and that is not done within {deadline:g} s",
+                f"changing the role of {member.name} to {role} did not finish within {deadline:g} s",
                 subject=member.name,
-                remedy="it goes on by itself; see the alarms in `raftcluster status`",
+                remedy="it continues in the background; see the alarms in `raftcluster status`",
             )
         return self.get(member.node_id)
 
@@ -473,9 +473,9 @@ class Members:
             return member
         if not is_done:
             raise Unavailable(
-                f"{member.name} is being removed, and that is not done within {wait_s:g} s",
+                f"the removal of {member.name} did not finish within {wait_s:g} s",
                 subject=member.name,
-                remedy="it goes on by itself; see the alarms in `raftcluster status`",
+                remedy="it continues in the background; see the alarms in `raftcluster status`",
             )
         return member
 
@@ -540,7 +540,7 @@ class Members:
         if self.get(old).node_id == self._host.id:
             raise rejected("itself", f"{old} cannot replace itself", subject=old, remedy="ask another member")
         if plain_name(new) != self.get(old).name and read(self._host).named(plain_name(new)) is not None:
-            raise rejected("name-taken", f"{new} is a member already", subject=new, remedy="choose another name")
+            raise rejected("name-taken", f"{new} is already a member", subject=new, remedy="choose another name")
         # Fail now, before the member is removed, if `invite` would reject the addresses.
         self._sources(plain_name(new), addresses)
         removed = self.remove(old, wait_s=wait_s, force=force, reason=reason, author=author)
@@ -667,7 +667,7 @@ def emptied_remedy(name: str) -> str:
 
 def unfounded() -> Unavailable:
     """Return the error for a new cluster that has not committed its first command yet."""
-    return Unavailable("the cluster has no genesis yet", subject="cluster", remedy="ask again in a moment")
+    return Unavailable("the cluster has no genesis yet", subject="cluster", remedy="try again in a moment")
 
 
 def propose(host: Host, command: Value) -> Value:

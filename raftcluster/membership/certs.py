@@ -213,7 +213,7 @@ class Certs:
         """
         pending = read(self._host).pending
         if pending is None:
-            raise rejected("not-under-way", "no generation is under way", remedy="nothing to do")
+            raise rejected("not-under-way", "no generation is in progress", remedy="nothing to do")
         why = f": {reason}" if reason else ""
         command = ["abort", pending.number, f"an administrator has asked for it{why}"]
         administer(self._host, command, author, reason)
@@ -244,7 +244,7 @@ class Certs:
             if record is not None and record.phase == "aborted":
                 raise rejected(
                     "aborted",
-                    f"generation {number} was given up: {record.reason}",
+                    f"generation {number} was aborted: {record.reason}",
                     subject=str(number),
                     remedy=(
                         "start the missing member, remove it, or exclude it: raftcluster certs rotate --exclude NAME"
@@ -261,7 +261,7 @@ class Certs:
         This is `verify_certificates` for the running node. Defects are listed in the report's `problems`.
         """
         if self._directory is None:
-            raise rejected("no-directory", "this node has no directory here")
+            raise rejected("no-directory", "this node has no data directory")
         return verify(self._directory)
 
     averify = twin(verify)
@@ -284,7 +284,7 @@ class Certs:
                 cluster's (`incompatible`), or the cluster refuses the host for any other reason that applies to `join`.
         """
         if self._admission is None:
-            raise rejected("no-directory", "this node admits no hosts")
+            raise rejected("no-directory", "this node cannot admit hosts")
         joiner = read_request(request)
         view = read(self._host)
         if view.active is None:
@@ -333,7 +333,7 @@ def _machine_differences(names: list[str], ours: Mapping[str, int], theirs: Mapp
     shown = (
         f"{name!s:.64}: {ours.get(name, 'absent')} here, {theirs.get(name, 'absent')!r:.20} there" for name in names
     )
-    return f"state machines: {'; '.join(shown)}; only the same in the same schema versions may join"
+    return f"state machines: {'; '.join(shown)}; a joining host needs the same state machines and schema versions"
 
 
 def _name(view: ClusterView, node_id: str) -> str:
@@ -477,19 +477,19 @@ def _check_presented(
         trusted_roots = keystore.roots(trust.trusted)
         verify_leaf(identity.certificate, root)
         if not key_matches(identity.key, identity.certificate):
-            problems.append(f"generation {trust.presented}: the key is not the certificate's")
+            problems.append(f"generation {trust.presented}: the key does not match the certificate")
         expires = validity(identity.certificate)[1].strftime(TIME_FORMAT)
     except RaftclusterError as error:
-        problems.append(f"the certificate that is presented: {error}")
+        problems.append(f"the presented certificate: {error}")
         return 0, (), ""
     known = {link.content().generation: link for link in links if link.root}
     for number, trusted_root in zip(trust.trusted, trusted_roots, strict=True):
         if number in known and known[number].root != trusted_root:
-            problems.append(f"generation {number}: the trusted root is not the chain's")
+            problems.append(f"generation {number}: the trusted root does not match the chain")
     if not any(number in known for number in trust.trusted) and links:
         problems.append("none of the trusted roots is in the chain of manifests")
     if links and trust.presented == links[-1].content().generation:
         pin = links[-1].content().voters.get(identity.node_id)
         if pin is not None and pin != fingerprint(identity.certificate):
-            problems.append("the newest manifest names another key for this node")
+            problems.append("the newest manifest lists a different key for this node")
     return trust.presented, trust.trusted, expires

@@ -146,7 +146,7 @@ def test_a_replaced_key_stays_refused(tmp_path: Path) -> None:
         shutil.rmtree(c.directory)
         (tmp_path / "copy").rename(c.directory)
         start(300, a, b, c)
-        wait_for_log(c, "is not known by such a key")
+        wait_for_log(c, "that key is not registered for")
         wait_until_renewed(a, b)
 
 

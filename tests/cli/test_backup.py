@@ -51,7 +51,7 @@ def test_a_backup_over_the_control_socket_is_the_callers_file(served: Path, tmp_
     local = value(run(served, "backup", "--local", "--json", str(tmp_path / "tuesday")))
     assert local["index"] >= found["index"]
     again = run(served, "backup", str(file))
-    assert again.exit_code == 4 and "exists already" in again.stderr
+    assert again.exit_code == 4 and "already exists" in again.stderr
     assert run(tmp_path, "backup", str(tmp_path / "x")).exit_code == 7, "no node serves there"
     assert not (tmp_path / "x").exists()
 
@@ -59,7 +59,7 @@ def test_a_backup_over_the_control_socket_is_the_callers_file(served: Path, tmp_
 def test_the_client_has_the_same_errors(served: Path, tmp_path: Path) -> None:
     client = Client(served / "control.sock")
     assert client.backup(tmp_path / "file")["cluster"] == "mail"
-    with pytest.raises(Refusal, match="exists already"):
+    with pytest.raises(Refusal, match="already exists"):
         client.backup(tmp_path / "file")
 
 

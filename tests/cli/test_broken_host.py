@@ -209,7 +209,7 @@ def test_a_volume_that_is_not_mounted_is_no_loss_of_data(
 def test_a_wrong_directory_is_named_as_such(tmp_path: Path) -> None:
     step = step_of(tmp_path / "typo")
     assert step["cause"] == f"{tmp_path}/typo does not exist"
-    assert first_commands(step)[0].startswith("name another directory with -C")
+    assert first_commands(step)[0].startswith("choose another directory with -C")
 
 
 def test_a_node_without_its_identity_is_not_told_to_rejoin(path: Path) -> None:

@@ -131,7 +131,7 @@ READERS = {
     "greylist lists import lines": "more than 1000000 lines",
     "greylist import /dev/zero": "longer than any record",
     "greylist learn /dev/zero": "no newline within",
-    "backup verify -": "does not begin as one",
+    "backup verify -": "does not start with a backup header",
     "backup verify block": "a block has more than",
 }
 EACH = """

@@ -213,7 +213,7 @@ def test_a_host_that_has_missed_a_renewal_waits_for_the_one_that_is_away(hosts: 
     generation = hosts.view("mx2").newest
     hosts.start("mx3")
     for name in ("mx2", "mx3"):
-        step = hosts.step_with(name, "mx3 runs, and waits for mx1")
+        step = hosts.step_with(name, "mx3 is running and is waiting for mx1")
         cause, condition, command, *_ = run(hosts.folder / name, "status").stdout.splitlines()
         assert cause.startswith("cause  mx1 ")
         assert condition == "1.     if the node on mx1 is stopped:"
@@ -304,7 +304,7 @@ def test_of_two_hosts_that_went_back_one_after_the_other_the_one_with_more_data_
     hosts.stop("mx2")
     hosts.put_back("mx1")
 
-    step = hosts.step_with("mx2", "mx2 must begin a new cluster")
+    step = hosts.step_with("mx2", "mx2 must start a new cluster")
     hosts.take(step)
     hosts.wait_for_ok()
     assert hosts["mx2"].config.get("kept") == 1

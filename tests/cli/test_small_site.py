@@ -109,7 +109,7 @@ def test_a_preferred_member_is_shown_and_an_arbiter_is_warned_of(data: Path) -> 
         service.node.members.enable_feature("raftcluster.preferred-leaders", deadline=60)
         assert "or --none" in command("members prefer", 2)
         assert "or --none" in command("members prefer mx3 --none", 2)
-        assert "mx4 is no member" in command("members prefer mx4", Rejected.exit_code)
+        assert "mx4 is not a member" in command("members prefer mx4", Rejected.exit_code)
         assert command("members prefer MX3 --reason nearest") == "preferred as the leader: mx3\n"
         assert "voter (preferred)" in command("members")
         assert "mx3 is preferred, but arbiters and observers cannot lead" in command("status")

@@ -44,7 +44,7 @@ def test_a_voter_that_is_demoted_while_down_returns_and_rejoins_as_an_observer(t
         # An observer is no reserve for a lost quorum, but a cluster can be recovered from it.
         cluster.stop(1)
         eventually(lambda: len(first.mesh.links()) == 1, SECONDS, "the link is down")
-        with pytest.raises(Rejected, match="of 2 voters only 1 are up"):
+        with pytest.raises(Rejected, match="only 1 of 2 voters are up"):
             first.members.set_role("mx2", "voter")
         cluster.stop(0)  # While it answers, its last change may be one that the observer lacks, which stops a recovery.
         cluster.stop(2)

@@ -103,6 +103,6 @@ def test_the_renaming_and_the_removal_of_a_member():
         assert attempt("rename", members.rename, "mx2", "spare").node_id == renamed.node_id
         for _ in range(2):
             assert attempt("remove", members.remove, "spare").node_id == renamed.node_id
-        with pytest.raises(Rejected, match="is no member"):
+        with pytest.raises(Rejected, match="is not a member"):
             attempt("another", members.remove, "spare")
         cluster.stop(2)

@@ -297,7 +297,7 @@ class Trial:
             facts |= {("points-back", name) for name in self.others}
 
         def is_possible(alternative: AlternativeRow) -> bool:
-            if alternative["commands"][0]["text"].startswith(("put an intact copy", "name another directory")):
+            if alternative["commands"][0]["text"].startswith(("restore an intact copy", "choose another directory")):
                 return False
             return {(each["code"], self.member(each["host"])) for each in alternative["conditions"]} <= facts
 

@@ -210,7 +210,7 @@ def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> Non
 
 
 def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Path, file: Path) -> None:
-    with pytest.raises(BackupForeign, match=r"'raftcluster/[\d.]+', this is 'gateway/2'"):
+    with pytest.raises(BackupForeign, match=r"'raftcluster/[\d.]+', but this is 'gateway/2'"):
         restored(tmp_path / "new", file, product="gateway/2")
     with pytest.raises(BackupForeign, match="counter absent in the backup, 1 here"):
         restored(tmp_path / "new", file, machines=[Counter()])

@@ -120,7 +120,7 @@ def test_other_files_are_refused(file: Path, tmp_path: Path) -> None:
     assert "it is empty" in refused(changed(file, b"")).message
     refused(changed(file, b"SQLite format 3\0" * 100))
     newer = refused(changed(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
-    assert isinstance(newer, BackupForeign) and "format 3, this program reads up to 2" in newer.message
+    assert isinstance(newer, BackupForeign) and "format 3, but this program reads only up to 2" in newer.message
     with pytest.raises(Refusal, match="No such file"):
         verify(tmp_path / "absent")
     with pytest.raises(Refusal):
@@ -144,7 +144,7 @@ def test_invalid_rows_are_refused_despite_correct_sums(file: Path) -> None:
 
 def test_an_existing_file_is_not_overwritten(file: Path) -> None:
     before = file.read_bytes()
-    with pytest.raises(Refusal, match="exists already") as caught:
+    with pytest.raises(Refusal, match="already exists") as caught:
         save(file, [b"other"])
     assert caught.value.exit_code == 4 and file.read_bytes() == before
     link = file.with_name("link")

@@ -116,7 +116,7 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     former = hosts.services[1].node.id
     hosts.empty(1)
     hosts.start(1)
-    hosts.logged("the former mx1 is replaced when it has been away for 60 s")
+    hosts.logged("the former mx1 will be replaced once it has been unreachable for 60 s")
     member = hosts.services[2].node
     assert not hosts.has_node(1) and member.members.get("mx1").node_id == former
     assert member._membership._inquiry._ask(member.members.get("mx1"), cluster) == "", (
@@ -287,7 +287,7 @@ def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pyte
         ({"secret": SECRET[::-1]}, "the secrets differ"),
         ({"peers": hosts.peers[::-1]}, f"the lists differ: {hosts.peers[1]},{hosts.peers[0]} there"),
         ({"name": "post"}, "the cluster's name is post there, and mail here"),
-        ({"node": "mx1", "listen": hosts.peers[1][4:]}, "the host at its address takes itself for mx1"),
+        ({"node": "mx1", "listen": hosts.peers[1][4:]}, "the host at its address identifies itself as mx1"),
     ]:
         hosts.start(2, **changed)
         hosts.logged(f"waiting for mx2: {reason}")
@@ -306,7 +306,7 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
 
         unlisted = ask("mx4").text
         assert "mx4 is not on its list" in unlisted
-        assert "to --observers if it is not to vote" in unlisted
+        assert "to --observers if it should not vote" in unlisted
         assert "it sees this host as 127.0.0.2" in ask("mx2", "127.0.0.2").text
         assert ask("mx1").text == "a member with the name mx1 is running"
         with pytest.raises(Rejected, match="the secrets differ"):
@@ -316,7 +316,7 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
         alarm = eventually(
             lambda: "no vote of mx2, mx3" in (text := node.status()["alarms"].get("forming", "")) and text
         )
-        assert "if mx2, mx3 will not come, take that off the list" in alarm
+        assert "if mx2, mx3 will not join, remove that from the list" in alarm
         assert "raftcluster recover" not in alarm  # It would be refused on the only voter.
         step = eventually(lambda: (found := node.status()["next_step"]) and found["command"] and found)
         assert (step["host"], step["command"]) == ("mx2", "systemctl start raftcluster")
@@ -333,9 +333,9 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
     new = {"peers": hosts.peers[:2], "secret": SECRET[::-1]}
     hosts.stop(1)
     hosts.start(1, **new)
-    assert "mx2 has other peers or another secret than mx1" in eventually(lambda: alarm(2), what="the alarm")
+    assert "mx2 has different peers or a different secret than mx1" in eventually(lambda: alarm(2), what="the alarm")
     hosts.start(3)
-    hosts.logged("for mx2: mx2 has other peers or another secret than mx1")
+    hosts.logged("for mx2: mx2 has different peers or a different secret than mx1")
     assert not hosts.has_node(3)
     with closing(dial_any_cluster(hosts.roster(2).hosts["mx2"], "")) as stream:
         assert stream.greeting["name"] == "mx2" and ROSTER not in stream.greeting
@@ -460,7 +460,7 @@ def test_a_restored_host_keeps_its_name_and_an_unlisted_member_is_an_alarm(
     with monkeypatch.context() as without_dns:
         without_dns.setattr("raftcluster.transport.sockets.addresses", lambda host: [])
         elsewhere = run(hosts.folder / "spare", "restore", str(backup), "--listen", address)
-    assert "spare, is none of the backup's members (mx1.example.org)" in elsewhere.stderr
+    assert "spare, is not one of the backup's members (mx1.example.org)" in elsewhere.stderr
 
     roster = hosts.roster(1, peers=hosts.peers[:1])
     with raftcluster.Node.open(hosts.folder / "mx1", nameservers="none", roster=roster) as node:
@@ -480,7 +480,7 @@ def test_a_host_under_stale_names_waits_and_then_takes_its_own(hosts: Hosts, mon
     monkeypatch.setattr("platform.node", lambda: "mx2")
     (port,) = free_ports(1)
     hosts.start(2, peers=f"mx1.test:{port},mx2.test:{port}", node=None, listen=f"127.0.0.1:{port}")
-    hosts.logged("its host name says mx2.test, but it has the address of mx1.test")
+    hosts.logged("its host name matches mx2.test, but it has the address of mx1.test")
     names.update({"mx1.test": "192.0.2.1", "mx2.test": "127.0.0.1"})
     hosts.logged("waiting for mx1.test: cannot reach")
     roster = hosts.roster(1, peers=f"mx1.test:{port},mx2.test:{port}")
@@ -544,7 +544,7 @@ def test_joins_that_fail_back_off_and_are_an_alarm(hosts: Hosts, monkeypatch: py
     del hosts.peers[2]
     hosts.start(1, 2)
     for seconds in (0.2, 0.4, 0.8):
-        hosts.logged(f"joining has failed, and is tried again after {seconds} s: the clocks differ")
+        hosts.logged(f"joining failed; retrying in {seconds} s: the clocks differ")
     member = hosts.services[1].node
     eventually(lambda: "mx2 cannot join: its attempts fail" in member.status()["alarms"].get("forming", ""))
 
@@ -644,7 +644,7 @@ def test_serve_needs_all_three_settings(tmp_path: Path) -> None:
 def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:
     with pytest.raises(Refusal, match="this host, mx4, is not on the list"):
         hosts.roster(4).own_entry()
-    with pytest.raises(Refusal, match=r"fits mx1 and mx2 and mx3 in the list.*--node"):
+    with pytest.raises(Refusal, match=r"matches mx1 and mx2 and mx3 in the list.*--node"):
         hosts.roster(1, node=None).own_entry()
 
 
@@ -653,8 +653,8 @@ def test_hosts_that_disagree_about_mail_say_so_and_an_emptied_host_follows_the_c
 ) -> None:
     hosts.start(1, 2, mail=False)
     hosts.start(3)
-    hosts.logged("for mx3: the cluster is to be with mail there, and without here (give --no-mail to every host")
-    hosts.logged("for mx1: the cluster is to be without mail there, and with here")
+    hosts.logged("for mx3: the cluster is configured with mail there, and without here (give --no-mail to every host")
+    hosts.logged("for mx1: the cluster is configured without mail there, and with here")
     assert not hosts.has_node(1)
     hosts.stop(3)
     hosts.start(3, mail=False)

@@ -126,7 +126,7 @@ def test_a_second_recovery_is_refused_while_the_first_one_is_unknown_here(tmp_pa
         cluster.stop(1)
         backup.recover(cluster.path(0), confirm="test")
         cluster.start(0)
-        with pytest.raises(Rejected, match="mx0 was recovered already"):
+        with pytest.raises(Rejected, match="mx0 was already recovered"):
             backup.recover(cluster.path(1), confirm="test")
         assert backup.recover(cluster.path(1), confirm="test", force=True).removed == ["mx0"]
 

@@ -116,7 +116,9 @@ def test_without_a_record_the_tables_name_the_state_machines(path: Path) -> None
 
 def test_an_earlier_schema_is_refused(path: Path) -> None:
     Node.open(path, machines=[NewerCounter()]).close()
-    with pytest.raises(DataVersion, match=r"schema 2 of the state machine 'counter', this is schema 1.*install"):
+    with pytest.raises(
+        DataVersion, match=r"schema 2 of the state machine 'counter', but this program has schema 1.*install"
+    ):
         Node.open(path, machines=[Counter()])
     with Node.open(path, machines=[NewerCounter()]) as node:
         assert node.propose("counter", "a") == COUNT + 1

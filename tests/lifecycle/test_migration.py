@@ -258,7 +258,7 @@ def test_a_migrated_directory_is_refused_with_less(
     path = Path(shutil.copytree((survivor if use is recovered else stored) / "node0", tmp_path / "node"))
     wrong: list[tuple[Program, str]] = [
         ([Counter2()], "'added', which this program lacks"),
-        ([Counter(), Added()], "schema 2 of the state machine 'counter', this is schema 1"),
+        ([Counter(), Added()], "schema 2 of the state machine 'counter', but this program has schema 1"),
         ([*AFTER, Removed()], "'removed' was removed"),
         ([*AFTER, Migration(new=Removed())], "'removed' was removed"),
     ]

@@ -285,7 +285,7 @@ def test_a_recovery_interrupted_at_any_step_can_be_repeated(
                 break
         if (path / "recover.json").exists():
             decided += 1
-            with pytest.raises(StorageRefusal, match="`raftcluster recover` was begun"):
+            with pytest.raises(StorageRefusal, match="`raftcluster recover` was started"):
                 Node.open(path, machines=[Counter()], ready_seconds=0)
             assert backup.preview(path, machines=[Counter()]).unfinished
             plan = (path / "recover.json").read_bytes()

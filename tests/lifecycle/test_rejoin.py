@@ -192,7 +192,7 @@ def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         # With the new certificate half stored, with the old data half aside, with the new data half in place.
         for failpoint in ("file.rename.after:8", f"{MOVE}:2", "file.rename.after:2", MOVE):
             assert command(path, failpoint=failpoint).returncode == -signal.SIGKILL
-        with pytest.raises(StorageRefusal, match="`raftcluster rejoin` was begun"):
+        with pytest.raises(StorageRefusal, match="`raftcluster rejoin` was started"):
             cluster.start(2)
         done = json.loads(command(path).stdout)
         assert {each.stat().st_uid for each in path.rglob("*")} == {owner}

@@ -147,5 +147,5 @@ def test_of_four_the_dead_one_goes_first() -> None:
     with pytest.raises(Rejected, match="must endorse the next certificates") as caught:
         members.remove("mx3")
     assert code(caught) == "would-lose-quorum"
-    with pytest.raises(Unavailable, match="mx4 is being removed"):  # nobody carries it out here
+    with pytest.raises(Unavailable, match="the removal of mx4 did not finish"):  # nobody carries it out here
         members.remove("mx4", wait_s=0)

@@ -293,7 +293,7 @@ def test_a_token_outlives_the_generations_that_come_after_it(cluster: Membership
         rotated(cluster)
     said: list[str] = []
     joined = ask(cluster, token, 4, progress=said.append)
-    assert joined.generation == 5 and "manifests followed to generation 4" in said[0]
+    assert joined.generation == 5 and "manifests to generation 4" in said[0]
     cluster.add(cluster.folder / "mx4").start()
     eventually(settled(cluster, 5), SECONDS, "four voters")
 

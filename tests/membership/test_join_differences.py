@@ -120,7 +120,7 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
         ({"realm": "dns:example.org"}, ["'standalone'", "'dns:example.org'", "one cluster, one realm"]),
         (
             {"machines": {each.name: each.schema for each in all_machines(Counter())}},
-            ["counter: absent here, 1 there", "only the same in the same schema versions may join"],
+            ["counter: absent here, 1 there", "a joining host needs the same state machines and schema versions"],
         ),
     ],
     ids=["product", "realm", "machines"],

@@ -22,11 +22,11 @@ def test_a_member_is_removed_only_if_the_others_keep_a_quorum() -> None:
     with pytest.raises(Rejected) as caught:
         standing(3, "01").check_removal("n1", NAMES)
     assert caught.value.code == "would-lose-quorum"
-    assert caught.value.message == "without mx1 2 of 2 voters are needed and 1 are up; down: mx2"
+    assert caught.value.message == "without mx1, 2 of 2 voters are needed and 1 are up; down: mx2"
     standing(3, "012").check_removal("n0", NAMES)
     standing(2, "01").check_removal("n0", NAMES)
     standing(5, "012").check_removal("n4", NAMES)
-    with pytest.raises(Rejected, match="without mx2 3 of 4 voters are needed and 2 are up; down: mx3, mx4"):
+    with pytest.raises(Rejected, match="without mx2, 3 of 4 voters are needed and 2 are up; down: mx3, mx4"):
         standing(5, "012").check_removal("n2", NAMES)
 
 
@@ -63,7 +63,7 @@ def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
         standing(4, "012").check_endorsers("n2", four, four, NAMES)
     assert caught.value.code == "would-lose-quorum"
     assert caught.value.message == (
-        "without mx2 3 of 4 voters must endorse the next certificates and 2 are up; down: mx3"
+        "without mx2, 3 of 4 voters must endorse the next certificates and 2 are up; down: mx3"
     )
     standing(4, "012").check_endorsers("n3", four, four, NAMES)
     standing(4, "0123").check_endorsers("n2", four, four, NAMES)

@@ -430,7 +430,7 @@ async def nothing(*arguments: object) -> str:
         ([Notes], "derive each from"),
         ([kind(folders=["log"])], "folder 'log', which is taken"),
         ([kind(folders=["a"]), kind(name="other", folders=["a"])], "folder 'a', which is taken"),
-        ([kind(folders=["../up"])], "lower case letters"),
+        ([kind(folders=["../up"])], "lowercase letters"),
         ([kind(folders="spool")], "a list of"),
         ([kind(cluster_alarms="mine-low")], "a list of"),
         ([kind(machines=Notes())], "a list of state machines"),

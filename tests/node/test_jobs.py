@@ -244,7 +244,7 @@ def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: NodeWithJobs)
         MAIL_LOG: "raftcluster-maillog has failed with PlantedLibraryError",
         EXPORT: "raftcluster-export has failed with PlantedLibraryError",
         AUDIT: "changes are not recorded as events: the attempts keep failing with the error planted",
-        BACKUP: "the scheduled backup has failed",
+        BACKUP: "the scheduled backup failed",
     }
     show_and_recover(site, words, fail)
 

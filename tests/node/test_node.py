@@ -131,7 +131,7 @@ def test_leadership_moves_when_asked_of_any_node(cluster: Cluster) -> None:
         asked = next(node for node in cluster.nodes.values() if node.name != target)
         leader = asked.transfer(target)
         assert next(node for node in cluster.nodes.values() if node.id == leader).name == target
-    with pytest.raises(Rejected, match="mx9 is no member"):
+    with pytest.raises(Rejected, match="mx9 is not a member"):
         cluster.nodes[0].transfer("mx9")
 
 

@@ -30,7 +30,7 @@ def test_the_leadership_goes_to_the_preferred_host(tmp_path: Path, monkeypatch: 
             return wishes.is_held
 
         assert node.members.prefer([]) == []
-        with pytest.raises(Rejected, match="nobody is no member"):
+        with pytest.raises(Rejected, match="nobody is not a member"):
             node.members.prefer([preferred.name, "nobody"])
         assert FEATURE not in [each.name for each in node.members.features() if each.enabled]
 

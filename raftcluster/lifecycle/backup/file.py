@@ -270,7 +270,7 @@ def save_and_verify(
         for piece in content:
             yield piece
             size += len(piece)
-            progress(f"{size / 1e6:.0f} MB of the backup are written")
+            progress(f"{size / 1e6:.0f} MB of the backup written")
 
     try:
         save(path, reported())
@@ -391,7 +391,7 @@ class BackupReader(Closing):
                 raise error.__cause__ from None
             raise _damaged(self._name, str(error)) from error
         if self._trailer != {"rows": self.rows}:
-            raise _damaged(self._name, "its trailer counts other rows")
+            raise _damaged(self._name, "the row counts do not match its trailer")
 
     def files(self) -> Iterator[StoredFile]:
         """Yield the recorded files. Call this after `chunks` is exhausted.
@@ -432,7 +432,7 @@ class BackupReader(Closing):
         except TypeError as error:
             raise _damaged(self._name, "its last block is malformed") from error
         if {kind: each.saved for kind, each in self.file_counts.items() if each.saved} != saved:
-            raise _damaged(self._name, "its last block counts other files")
+            raise _damaged(self._name, "the file counts do not match its last block")
         self._check_end()
 
     def _check_end(self) -> None:
@@ -451,11 +451,12 @@ class BackupReader(Closing):
         if begin != MAGIC and not self._has_files:
             if newer := _ANY_FORMAT.match(begin):
                 raise BackupForeign(
-                    f"{self._name} has backup format {newer[1].decode()}, this program reads up to {FORMAT_WITH_FILES}",
+                    f"{self._name} has backup format {newer[1].decode()}, "
+                    f"but this program reads only up to {FORMAT_WITH_FILES}",
                     subject=self._name,
                     remedy="restore it with the version that wrote it",
                 )
-            raise _damaged(self._name, "it does not begin as one" if begin else "it is empty")
+            raise _damaged(self._name, "it does not start with a backup header" if begin else "it is empty")
         self.sum = hashlib.sha256(begin).digest()
         self.header = BackupHeader.unpack(self._block(), self._name)
 
@@ -479,7 +480,7 @@ class BackupReader(Closing):
         payload = self._read(length)
         self.sum = hashlib.sha256(self.sum + payload).digest()
         if self.sum != head[LENGTH_BYTES:]:
-            raise _damaged(self._name, f"the block that ends at byte {self._file.tell()} has another checksum")
+            raise _damaged(self._name, f"the block that ends at byte {self._file.tell()} has a wrong checksum")
         return payload
 
     def _read(self, size: int) -> bytes:
@@ -490,18 +491,18 @@ class BackupReader(Closing):
 
 
 def _damaged(name: str, reason: str) -> BackupDamaged:
-    return BackupDamaged(f"{name} is no whole backup: {reason}", subject=name, remedy="use another backup")
+    return BackupDamaged(f"{name} is not an intact backup: {reason}", subject=name, remedy="use another backup")
 
 
 def _refusal(path: Path, error: OSError) -> RaftclusterError:
     """Convert an `OSError` on the file `path` into the matching `RaftclusterError`."""
     text = f"{path}: {error.strerror}"
     if error.errno == errno.EEXIST:
-        return Refusal(f"{path} exists already", subject=str(path), remedy="name another file, or remove it")
+        return Refusal(f"{path} already exists", subject=str(path), remedy="choose another file, or remove it")
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-        return MissingPrivilege(text, subject=str(path), remedy="name a file that this user may use")
+        return MissingPrivilege(text, subject=str(path), remedy="choose a file that this user can access")
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return StorageFull(text, subject=str(path), remedy="free disk space, or name a file on another disk")
+        return StorageFull(text, subject=str(path), remedy="free disk space, or choose a file on another disk")
     if error.errno == errno.EIO:
         return StorageFailed(text, subject=str(path), remedy="check the disk")
-    return Refusal(text, subject=str(path), remedy="name a file that can be used")
+    return Refusal(text, subject=str(path), remedy="choose a usable file")

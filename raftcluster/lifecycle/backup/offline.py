@@ -236,9 +236,9 @@ def check_finished(path: Path) -> None:
     for file, verb in ((RESTORE, "restore"), (RECOVER, "recover"), (REJOIN, "rejoin")):
         if exists(path / file):
             raise StorageRefusal(
-                f"`raftcluster {verb}` was begun in {path} and is not finished",
+                f"`raftcluster {verb}` was started in {path} but did not finish",
                 subject=str(path),
-                remedy="repeat it: " + shlex.join(["raftcluster", "-C", str(path), verb]),
+                remedy="run it again: " + shlex.join(["raftcluster", "-C", str(path), verb]),
             )
 
 
@@ -261,7 +261,7 @@ def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None
 
     store.on_health = on_health
     if store.health == "failed":  # The store reports a failure only once.
-        raise StorageFailed("the tables had failed", remedy="check the disk")
+        raise StorageFailed("the tables have already failed", remedy="check the disk")
     write(on_done)
     ended.wait()
     if failures:

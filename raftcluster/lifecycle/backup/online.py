@@ -69,9 +69,9 @@ def content(
     while (snapshot := _snapshot(runtime, store, directory, index)) is None:
         if time.monotonic() >= end:
             raise Unavailable(
-                f"entry {index} is not in the tables on the disk within {deadline:g} s",
+                f"entry {index} was not written to the tables on disk within {deadline:g} s",
                 subject=str(node["name"]),
-                remedy="see the storage in `raftcluster status`, try again",
+                remedy="check the storage in `raftcluster status`, and try again",
             )
         threading.Event().wait(PAUSE_SECONDS)
     post("backup-taken", index=snapshot.index)

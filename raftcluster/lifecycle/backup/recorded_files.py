@@ -67,9 +67,9 @@ def pieces_with_files(
     for name, each in counts.items():
         if each.missing:
             raise BackupIncomplete(
-                f"the backup is written, but {each.describe_missing(name)}",
+                f"the backup was written, but {each.describe_missing(name)}",
                 subject=name,
-                remedy="start the members that are down, or back up at a host that has them; "
+                remedy="start the members that are down, or back up on a host that has them; "
                 "`raftcluster backup verify --json` names more",
             )
 
@@ -118,4 +118,4 @@ def _content(copy: BinaryIO, name: str, digest: bytes) -> Iterator[bytes]:
         found.update(piece)
         yield piece
     if found.digest() != digest:
-        raise StorageFailed(f"the file {name} has changed while it was read", subject=name, remedy="check the disk")
+        raise StorageFailed(f"the file {name} changed while it was being read", subject=name, remedy="check the disk")

@@ -317,7 +317,7 @@ def _facts(directory: DataDirectory, view: ClusterView) -> ClusterFacts:
     if view.facts is None:
         raise rejected(
             "nothing-to-recover",
-            f"{directory.path} holds no state of a cluster: nothing was ever applied there",
+            f"{directory.path} holds no cluster state: nothing was ever applied there",
             subject=str(directory.path),
             remedy="use another survivor, or a backup: raftcluster restore",
         )
@@ -391,11 +391,11 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
     decision = {"why": ["", ""], "observers": [], GIVEN_UP: {}, FORMER_KEYS: {}, **stored}
     try:
         if any(type(decision[name]) is not kind for name, kind in _DECISION.items()):
-            raise ValueError("a field is of another kind")
+            raise ValueError("a field has the wrong type")
         ClusterFacts.of(decision["former"])
         author, reason = map(str, decision["why"])
     except (FrameError, KeyError, TypeError, ValueError) as error:
-        raise damaged(file, f"it is no decision: {error}") from error
+        raise damaged(file, f"it is not a valid recovery decision: {error}") from error
     return {**decision, "why": [author, reason]}
 
 
@@ -444,7 +444,7 @@ def _possible_loss(
     losses = [*map(str, _later_changes(answering)), _loss_since_stop(state.view(), state, me)]
     if (fault := state.examination.data_fault) and not exists(directory.path / RECOVER):
         losses.append(f"{fault.message}, so a recovery here loses any change after entry {state.last[0]}")
-    losses += [f"{each.name} was recovered already, and this node lacks its later changes" for each in recovered]
+    losses += [f"{each.name} was already recovered, and this node lacks its later changes" for each in recovered]
     for extension in extensions:
         for kind in extension.recorded_files:
             losses.append(files_only_elsewhere(kind, state.rows(kind.table), directory.path))
@@ -458,7 +458,7 @@ def _loss_since_stop(view: ClusterView, state: StoppedNode, me: str) -> str:
     (partner,) = (view.members[each].name for each in state.voters)
     last_change = datetime.fromtimestamp(state.applier.stamp / 1000, UTC)
     return (
-        f"this node gave up its vote when it stopped, and {partner} went on alone. Its last change is from "
+        f"this node gave up its vote when it stopped, and {partner} continued alone. Its last change is from "
         f"{last_change:%Y-%m-%dT%H:%M:%SZ}; later changes, greylist records and held mail are only on {partner}, "
         "and a recovery here loses them"
     )
@@ -486,7 +486,7 @@ def _check_quorum_lost(
                 "with this node they are a majority"
             ),
             subject=facts.name,
-            remedy=f"{instead}; recover --force makes a second cluster all the same",
+            remedy=f"{instead}; recover --force creates a second cluster anyway",
         )
 
 
@@ -499,9 +499,9 @@ def _check_no_unnoticed_recovery(node: dict[str, Any], recovered: Sequence[Membe
         if member.node_id not in node.get(RECOVERED_MEMBERS, {}):
             raise rejected(
                 "quorum-alive",
-                f"{member.name} was recovered already, and runs the new cluster",
+                f"{member.name} was already recovered, and runs the new cluster",
                 subject=member.name,
-                remedy="start this node and follow raftcluster status; recover --force makes a second cluster",
+                remedy="start this node and follow raftcluster status; recover --force creates a second cluster",
             )
 
 

@@ -222,8 +222,8 @@ def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
         return name
     name = plain_name(platform.node())
     progress(
-        f"warning: this host, {name}, is none of the backup's members ({', '.join(summary.members)}); "
-        "if it stands for one of them, empty the directory and restore again with --node NAME"
+        f"warning: this host, {name}, is not one of the backup's members ({', '.join(summary.members)}); "
+        "if it replaces one of them, empty the directory and restore again with --node NAME"
     )
     return name
 
@@ -236,7 +236,7 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
     """
     if product_name(summary.product) != product_name(product):
         raise BackupForeign(
-            f"{summary.path} is of product {summary.product!r}, this is {product!r}",
+            f"{summary.path} is from product {summary.product!r}, but this is {product!r}",
             subject=summary.path,
             remedy=f"any version of {product_name(summary.product)!r} can restore it; {NAME_THE_APP}",
         )
@@ -291,10 +291,10 @@ def install(
 
         if not wait_for_write(store, lambda done: store.install(index, anchor, chunks(), done)):
             raise StorageFailed(
-                "the rows were not installed", subject=str(directory.path), remedy="verify the backup, try again"
+                "the rows were not installed", subject=str(directory.path), remedy="verify the backup, and try again"
             )
         for name, files in groupby(reader.files(), lambda each: each.kind):
             if name in kinds:  # Otherwise the backup has changed, which the checksum will reveal.
                 kinds[name].restore(directory.path, ((each.name, each.pieces) for each in files))
         if reader.sum.hex() != checksum:
-            raise BackupDamaged(f"{file} has changed meanwhile", subject=os.fspath(file), remedy="try again")
+            raise BackupDamaged(f"{file} changed during the restore", subject=os.fspath(file), remedy="try again")

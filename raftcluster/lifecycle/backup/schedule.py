@@ -104,7 +104,7 @@ class ScheduledBackups:
             Supervision.current().jobs,
             "the scheduled backup hangs",
             code="backup",
-            remedy="look at dmesg, and see whether the file system of its folder answers",
+            remedy="check dmesg, and whether the file system of its folder responds",
             patience=BACKUP_HANG_SECONDS,
         )
         self._is_open = False
@@ -219,7 +219,7 @@ class ScheduledBackups:
         if isinstance(error, Unavailable) and not self._has_waited:
             self._has_waited = True
         elif not self._failure:
-            self._failure = f"the scheduled backup has failed, and is tried again every minute: {error}"
+            self._failure = f"the scheduled backup failed, and is retried every minute: {error}"
             log.error("%s", self._failure)
 
     def _follow(self, wanted: _Schedule) -> float:
@@ -313,7 +313,7 @@ def _check_not_private(folder: str) -> None:
         raise StorageRefusal(
             f"{folder} is private to the service, and systemd deletes it when the service stops",
             subject=folder,
-            remedy="choose a lasting folder: raftcluster backup schedule /var/backups/raftcluster",
+            remedy="choose a persistent folder: raftcluster backup schedule /var/backups/raftcluster",
         )
 
 

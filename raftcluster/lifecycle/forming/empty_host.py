@@ -212,7 +212,7 @@ class EmptyHost:
                 if answer.state != EMPTY:
                     reasons[name] = answer.text
                 elif answer.text != name:
-                    reasons[name] = f"the host at its address takes itself for {answer.text}; see --node"
+                    reasons[name] = f"the host at its address identifies itself as {answer.text}; see --node"
             if self._is_stopped():  # The survey may be incomplete.
                 break
             if members:
@@ -233,8 +233,10 @@ class EmptyHost:
             return None
         if all(is_address(self._roster.hosts[each][0]) for each in (self._name, *named)):
             return None  # No DNS lookup is involved that could be stale.
-        remedy = "wait until DNS is up to date, or name its entry with --node"
-        return Waiting(f"its host name says {named[0]}, but it has the address of {self._name} ({remedy})", _FOR_NAME)
+        remedy = "wait until DNS is up to date, or select its entry with --node"
+        return Waiting(
+            f"its host name matches {named[0]}, but it has the address of {self._name} ({remedy})", _FOR_NAME
+        )
 
     def _reason_not_to_found(self) -> str:
         return self._destroyed_reason() or self._mark.reason_not_to_found(self._roster.name)
@@ -274,7 +276,7 @@ class EmptyHost:
         try:
             return protocol.ask(self._roster, self._roster.hosts[name], self._listen[0], question)
         except Unavailable as error:
-            remedy = "does it run, with this host on its list?"
+            remedy = "is it running, with this host on its list?"
             if isinstance(error.__cause__, TimeoutError):
                 address, port = self._roster.hosts[name]
                 origin = self._listen[0]
@@ -299,7 +301,7 @@ class EmptyHost:
         """
         names = sorted(reasons, key=lambda name: (name not in members, name))
         text = "; ".join(f"for {name}: {reasons[name]}" for name in names)
-        text += "".join(f"; at its start this host found: {each}" for each in self._firewall_remedies)
+        text += "".join(f"; at startup, this host found: {each}" for each in self._firewall_remedies)
         now = time.monotonic()
         if text != self._logged[0] or now - self._logged[1] >= FORMING_LOG_SECONDS:
             self._logged = text, now
@@ -363,7 +365,7 @@ class EmptyHost:
             least = limits.FORMING_SECONDS if isinstance(error, Unavailable) else FORMING_RETRY_SECONDS
             self._backoff = min(max(least, 2 * self._backoff), FORMING_BACKOFF_SECONDS)
             self._join_at = time.monotonic() + self._backoff
-            self._failure = f"joining has failed, and is tried again after {self._backoff:g} s: {error}"
+            self._failure = f"joining failed; retrying in {self._backoff:g} s: {error}"
             self._wait({name: self._failure}, "waiting to be admitted")
 
     # ---- answering
@@ -394,9 +396,9 @@ class EmptyHost:
             return FormingAnswer(WAIT, f"the lists differ: {lists} (give every host the same peers, in the same order)")
         if question.listing != self._question.listing:
             kinds = "with mail there, and without here" if self._roster.mail else "without mail there, and with here"
-            return FormingAnswer(WAIT, f"the cluster is to be {kinds} (give --no-mail to every host, or to none)")
+            return FormingAnswer(WAIT, f"the cluster is configured {kinds} (give --no-mail to every host, or to none)")
         if not is_empty(self._path):
-            return FormingAnswer(WAIT, "it has just got a node")
+            return FormingAnswer(WAIT, "its data directory has just been initialized")
         blocker = self._blocker
         reason = self._reason_not_to_found() if blocker is None else blocker.text
         return FormingAnswer(WAIT, reason) if reason else FormingAnswer(EMPTY, self._name)

@@ -88,7 +88,7 @@ class Mark:
         except RaftclusterError as error:
             self.failure = (
                 f"the mark {self.file} cannot be written, so this host could found a second cluster if it starts "
-                f"without its data: {error.message} (name a folder that the node's user may write to with --marks or "
+                f"without its data: {error.message} (choose a folder that the node's user may write to with --marks or "
                 "RAFTCLUSTER_MARKS, and restart the node)"
             )
             log.warning("%s", self.failure)
@@ -137,7 +137,7 @@ class Mark:
             return ""
         return (
             f"its data was on a volume at {volume}, which is not mounted "
-            f"(mount it; to go on without that data, delete {self.file} there)"
+            f"(mount it; to continue without that data, delete {self.file} there)"
         )
 
     def _read(self) -> dict[str, Any] | None:

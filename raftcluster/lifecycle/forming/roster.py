@@ -40,8 +40,8 @@ SECRET_BYTES: Final = 32
 _MIN_DISTINCT_BYTES: Final = 8
 _PLACEHOLDER: Final = re.compile(rb"\{\{.*\}\}|<%.*%>|\A\$\{.*\}\Z|\A\$\(.*\)\Z")
 """Matches an unexpanded Jinja, Helm, ERB or shell variable."""
-_NEW_SECRET: Final = "make one with `openssl rand -hex 32`, and copy it to every host"
-_PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, with commas between them"
+_NEW_SECRET: Final = "generate one with `openssl rand -hex 32`, and copy it to every host"
+_PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, separated by commas"
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class Roster:
         address = None if listen is None else to_address(listen, "listen")
         voters = _hosts(peers, "peers", {})
         if not 1 <= len(voters) <= limits.VOTERS:
-            remedy = "list the further hosts as observers" if voters else _PEERS
+            remedy = "list the additional hosts as observers" if voters else _PEERS
             raise Rejected(f"{len(voters)} peers are listed, not 1 to {limits.VOTERS}", subject="peers", remedy=remedy)
         hosts = _hosts(observers, "observers", voters)
         observing = frozenset(hosts.keys() - voters.keys())
@@ -157,11 +157,11 @@ class Roster:
             found = [name for name in by_address if name in by_name] or by_address or by_name
         if len(found) != 1:
             variables = "RAFTCLUSTER_PEERS or RAFTCLUSTER_OBSERVERS" if self.observers else "RAFTCLUSTER_PEERS"
-            problem = f"fits {' and '.join(found)} in" if found else "is not on"
+            problem = f"matches {' and '.join(found)} in" if found else "is not on"
             raise Refusal(
                 f"this host, {self.node or here}, {problem} the list of peers {self.listing}",
                 subject="peers",
-                remedy=f"list it in {variables} on every host, or name its entry with --node",
+                remedy=f"list it in {variables} on every host, or select its entry with --node",
             )
         host, port = self.hosts[found[0]]
         wildcard, _ = listening_for(("0.0.0.0", port), host)
@@ -248,7 +248,7 @@ def _secret(file: str) -> bytes:
     if weakness := _weakness(secret):
         log.warning("the secret in %s is too weak: %s; %s", file, weakness, _NEW_SECRET)
     if is_public:
-        log.warning("every user of this host can read the secret %s, which is worth a membership: chmod o-r", file)
+        log.warning("every user of this host can read the secret %s, which grants membership: chmod o-r", file)
     return secret
 
 
@@ -272,5 +272,5 @@ def _weakness(secret: bytes) -> str:
     if _PLACEHOLDER.search(secret) and secret.isascii():
         return "it has a placeholder that a template or a shell has not replaced"
     if any(secret[period:] == secret[:-period] for period in range(1, min(SECRET_BYTES, len(secret) // 2 + 1))):
-        return "it repeats a shorter text"
+        return "it repeats a shorter string"
     return ""

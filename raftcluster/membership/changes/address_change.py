@@ -155,7 +155,7 @@ class AddressAnnouncer(Background):
             _propose(self._host, self._host.id, address, self._host.name, self._host.name)
             return
         except Rejected as error:
-            log.error("the new address is refused: %s", error)
+            log.error("the new address was refused: %s", error)
         except RaftclusterError as error:
             log.debug("there is no link to a leader: %s", error)
         for peer in peers:
@@ -178,7 +178,7 @@ def serve_announcement(host: Host, stream: Stream, asked: Value, on_moved: Calla
     try:
         address = asked.get("address") if isinstance(asked, dict) else None
         if not isinstance(address, list) or [type(part) for part in address] != [str, int]:
-            raise FrameError("that is no address", subject=stream.address)
+            raise FrameError("the message has no valid address", subject=stream.address)
         check_address(*address)
         on_moved(stream.peer, (address[0], address[1]))
         member = host.query("cluster", ClusterView.read).members.get(stream.peer)

@@ -125,7 +125,7 @@ def changes_only_on(
     try:
         answer = ask_for_status(member.node_id, greeting, keystore, origin)
     except (RaftclusterError, OSError) as error:
-        log.warning("%s runs, and may have later changes, but cannot be asked: %s", member.name, error)
+        log.warning("%s is running and may have later changes, but cannot be queried: %s", member.name, error)
         return None
     later = answer.status["commit_index"] - last_index if answer else 0
     return DataLoss(member.name, "committed log entries", later) if later > 0 else None

@@ -37,7 +37,7 @@ from raftcluster.membership.trust.generations import (
 )
 from raftcluster.membership.trust.manifests import Manifest, is_endorsed, majority
 
-DOWN_REMEDY: Final = "start them, or remove those first that are gone for good"
+DOWN_REMEDY: Final = "start them, or first remove those that are gone for good"
 
 
 # ---- checks before a removal
@@ -65,8 +65,8 @@ class Quorum:
             needed = majority(len(self.voters))
             raise rejected(
                 "no-quorum",
-                f"of {count} voters only {len(self.voters & self.up)} are up, {needed} are "
-                f"needed to decide anything; down: {self._down(self.voters, names)}",
+                f"only {len(self.voters & self.up)} of {count} voters are up, and {needed} are "
+                f"needed for a quorum; down: {self._down(self.voters, names)}",
                 subject=name,
                 remedy="start them; if they are gone for good: raftcluster recover",
             )
@@ -86,7 +86,7 @@ class Quorum:
         if not self.can_lose(node_id):
             raise rejected(
                 "would-lose-quorum",
-                f"without {name} {majority(len(remaining))} of {len(remaining)} voters are needed "
+                f"without {name}, {majority(len(remaining))} of {len(remaining)} voters are needed "
                 f"and {len(remaining & self.up)} are up; down: {self._down(remaining, names)}",
                 subject=name,
                 remedy=DOWN_REMEDY,
@@ -107,14 +107,14 @@ class Quorum:
         if node_id in named and len(others) < needed and node_id not in self.up:
             raise rejected(
                 "endorsement-needed",
-                f"{name} is down, and the others are too few to endorse the next certificates without it",
+                f"{name} is down, and there are too few other voters to endorse the next certificates without it",
                 subject=name,
                 remedy="start it once more; if it is gone for good: raftcluster recover",
             )
         if node_id in named and len(others & self.up) < needed <= len(others):
             raise rejected(
                 "would-lose-quorum",
-                f"without {name} {needed} of {len(named)} voters must endorse the next certificates "
+                f"without {name}, {needed} of {len(named)} voters must endorse the next certificates "
                 f"and {len(others & self.up)} are up; down: {self._down(others, names)}",
                 subject=name,
                 remedy=DOWN_REMEDY,

@@ -77,7 +77,7 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
         down = ", ".join(sorted(names.get(node_id, node_id) for node_id in named if node_id not in quorum.up))
         raise rejected(
             "endorsement-needed",
-            f"too few voters are up to endorse that {member.name} becomes an observer; down: {down}",
+            f"too few voters are up to endorse making {member.name} an observer; down: {down}",
             subject=member.name,
             remedy=DOWN_REMEDY,
         )

@@ -63,7 +63,7 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
         listener = sockets.listen(listen)  # The kernel completes connections without an accept.
     except Refusal as error:
         listener = None
-        progress(f"warning: the node could not start now: {error}")
+        progress(f"warning: the node would not be able to start now: {error}")
 
     def answer(message: Value) -> None:
         listed = field(message, "addresses", list)[: limits.VOTERS]
@@ -129,7 +129,7 @@ def as_member(
 
 
 def _unknown(where: str, host: str, otherwise: str) -> Rejected:
-    remedy = f"enter it in DNS or in /etc/hosts of {where}, or {otherwise}; the token stays valid"
+    remedy = f"add it to DNS or to /etc/hosts on {where}, or {otherwise}; the token stays valid"
     return rejected("no-address", f"{where} cannot look up {host}", subject=host, remedy=remedy)
 
 

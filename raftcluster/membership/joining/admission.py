@@ -135,7 +135,7 @@ class Admission:
         except Rejected as error:
             self._refuse(stream, error)
         except Unavailable as error:  # The connection was lost, or the cluster did not decide in time.
-            log.info("the join request of %s has failed: %s", stream.address, error)
+            log.info("the join request from %s failed: %s", stream.address, error)
             stream.close_with({"refused": error.code, "text": error.message, "remedy": "try again"})
 
     def bundle(
@@ -169,11 +169,11 @@ class Admission:
                 if admitting is not None and admitting.phase == "aborted":
                     raise rejected(
                         "aborted",
-                        f"generation {number} was given up: {admitting.reason}",
+                        f"generation {number} was aborted: {admitting.reason}",
                         remedy="take the step that raftcluster status shows on a member; "
                         "then join again with the same token and directory",
                     )
-                raise rejected(Removed.code, "this node was removed again before it had its certificate")
+                raise rejected(Removed.code, "this node was removed before it received its certificate")
             # The newest certificate is preferred. The node needs both roots, since members may still present either.
             minted = view.minted_generations()
             roots = {generation.number: generation.root for generation in minted}
@@ -184,13 +184,13 @@ class Admission:
                     live = list(view.live().values())
                     return Bundle(view.facts, generation.number, certificate, roots, live, view.revision, chain)
             if admitting is not None and admitting.phase == "aborted":
-                raise Unavailable(f"generation {number} was given up: {admitting.reason}", remedy="try again")
+                raise Unavailable(f"generation {number} was aborted: {admitting.reason}", remedy="try again")
             text = generation_progress(view, view.pending.number if view.pending else number)
             # Resend the same text after a quiet wait, as a keepalive for the host.
             if text != last_text or not self._wait(seen):
                 progress(text)
                 last_text = text
-        raise Unavailable(f"generation {number} is not minted after {seconds:g} s", remedy="try again")
+        raise Unavailable(f"generation {number} was not issued within {seconds:g} s", remedy="try again")
 
     def begin(
         self, command: Value, progress: Progress = lambda text: None, prepare: Callable[[], None] = lambda: None
@@ -224,7 +224,7 @@ class Admission:
                 return
         if isinstance(since, int) and all(link.content().sequence < since for link in links):
             raise rejected(protocol.CHAIN_BEHIND, f"{self._host.name} has not seen the latest certificates")
-        raise rejected(protocol.CHAIN_UNKNOWN, "the chain of manifests here does not hold that root or number")
+        raise rejected(protocol.CHAIN_UNKNOWN, "this member's chain of manifests does not contain that root or number")
 
     def _is_member(self, node_id: Value) -> bool:
         """Return True for a member, and False for an unknown id. Raises `Rejected` for a removed member."""
@@ -302,7 +302,7 @@ class Admission:
         if differing := differences(facts, asked["product"], asked["schema"], asked["realm"]):
             raise rejected("incompatible", f"{member.name} cannot join: {'; '.join(differing)}", subject=member.name)
         if asked["name"] != member.name:
-            raise rejected("token-name", f"that key is of {member.name}", subject=member.name)
+            raise rejected("token-name", f"that key belongs to {member.name}", subject=member.name)
         reason = asked.get("reason", REJOIN_REASON)
         origin = peer_host(stream)
         self._remove(member, proven, reason)
@@ -315,7 +315,7 @@ class Admission:
                 self._host.propose("cluster", attributed(invite, member.name, origin, reason))
             except (Unavailable, OutcomeUnknown):
                 self._wait(self._changes, limits.RESEND_SECONDS)
-        stream.send({"progress": f"{member.name} is removed and invited again"})
+        stream.send({"progress": f"{member.name} was removed and invited again"})
 
     def _remove(self, member: Member, proven: Collection[bytes], reason: str) -> None:
         """Remove a member at its own request, once any other removal has finished.
@@ -336,7 +336,7 @@ class Admission:
             except OutcomeUnknown:  # The removal is safe to retry.
                 if member.node_id not in self._current_view().live():
                     return
-        raise Unavailable("a removal is under way and does not end", subject=member.name)
+        raise Unavailable("timed out waiting for a removal to finish", subject=member.name)
 
     def _current_view(self) -> ClusterView:
         """Return a linearizable view of the tables. Raises `Rejected` if no leader is elected in time."""
@@ -389,7 +389,7 @@ class Admission:
 
     def _invitation(self, token_id: str) -> Invitation | None:
         if not token_id.isalnum():
-            raise rejected("malformed", "that is no request to join")
+            raise rejected("malformed", "not a valid join request")
         return self._host.query("cluster", lambda tables, now: ClusterTables(tables).invitation(token_id))
 
     def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
@@ -406,7 +406,7 @@ class Admission:
         try:
             verify_token_signature(token.public_key, message, asked["proof"])
         except Rejected as error:
-            raise rejected("token-proof", "the proof is not the token's", remedy=error.remedy) from error
+            raise rejected("token-proof", "the proof does not match the token", remedy=error.remedy) from error
         name = asked["name"]
         if token.name != name:
             text = f"token {token.token_id} invites {token.name}, not {name}"
@@ -426,7 +426,7 @@ class Admission:
             )
         pin = request_fingerprint(asked["request"])
         if any(pin in member.pins for member in view.members.values() if member.node_id != asked["node"]):
-            raise rejected("key-known", "a member has that key already", remedy="start with an empty data directory")
+            raise rejected("key-known", "a member already has that key", remedy="start with an empty data directory")
 
     def _check_clock(self, theirs_ms: int) -> None:
         skew_s = theirs_ms / 1000 - self._clock()
@@ -435,9 +435,9 @@ class Admission:
                 "clock",
                 (
                     f"the joiner's clock is {skew_s:+.1f} s off this member's; "
-                    f"{limits.CLOCK_ALARM_SECONDS:.0f} s are allowed"
+                    f"the limit is {limits.CLOCK_ALARM_SECONDS:.0f} s"
                 ),
-                remedy="synchronise both clocks (chrony, systemd-timesyncd)",
+                remedy="synchronize both clocks (chrony, systemd-timesyncd)",
             )
 
     def _check_can_readmit(self, returning: Member) -> None:
@@ -461,7 +461,7 @@ class Admission:
                     "catching-up",
                     f"{returning.name} needs a new certificate, which has to wait until {member.name} has caught up",
                     subject=member.name,
-                    remedy=f"it asks again by itself; to let it go first, stop {member.name}",
+                    remedy=f"it retries automatically; to let it go first, stop {member.name}",
                 )
 
     def _check_endorsers(self, view: ClusterView, returning: Member) -> None:
@@ -474,9 +474,9 @@ class Admission:
             missing = " and ".join(sorted(view.members[node_id].name for node_id in endorsers if node_id not in up))
             raise rejected(
                 "endorsement-needed",
-                f"{returning.name} runs, and waits for {missing} to endorse its new certificate",
+                f"{returning.name} is running and is waiting for {missing} to endorse its new certificate",
                 subject=missing,
-                remedy=f"it asks again by itself; raftcluster status on {self._host.name} shows the next step",
+                remedy=f"it retries automatically; raftcluster status on {self._host.name} shows the next step",
             )
 
     def _readmit(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
@@ -567,11 +567,11 @@ def _proven_member(view: ClusterView, node_id: str, proven: Collection[bytes]) -
     """Return the live member with this id. Raises `Rejected` unless one of the `proven` keys is pinned for it."""
     member = view.members.get(node_id)
     if member is None:
-        raise rejected("no-member", f"{node_id} is no member", subject=node_id, remedy="join again")
+        raise rejected("no-member", f"{node_id} is not a member", subject=node_id, remedy="join again")
     _check_not_removed(member)
     if not any(pin in member.pins for pin in proven):
         raise rejected(
-            "pin", f"{member.name} is not known by such a key", subject=member.name, remedy="raftcluster rejoin"
+            "pin", f"that key is not registered for {member.name}", subject=member.name, remedy="raftcluster rejoin"
         )
     return member
 

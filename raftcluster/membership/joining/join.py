@@ -285,7 +285,7 @@ def _proven_root(
             raise
         raise rejected(
             "fingerprint",
-            f"the host at {where} is not of the token's cluster: "
+            f"the host at {where} does not belong to the token's cluster: "
             f"the token names root {token.root_hash.hex()}, the host shows {root_hash.hex()}",
             subject=where,
             remedy="check the address; if the token is years old, ask for a new one",
@@ -296,11 +296,11 @@ def _proven_root(
     if root_hash not in chained_hashes[-2:]:
         raise rejected(
             "fingerprint",
-            f"the host at {where} shows root {root_hash.hex()}, which the chain of manifests does not end in",
+            f"the host at {where} shows root {root_hash.hex()}, which is not at the end of the chain of manifests",
             subject=where,
             remedy="ask another member",
         )
-    progress(f"the token's root was succeeded: {len(links) - 1} manifests followed to generation {newest.generation}")
+    progress(f"the token's root was replaced: followed {len(links) - 1} manifests to generation {newest.generation}")
     return root
 
 
@@ -485,10 +485,11 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
         with open_file(file) as opened:
             bundle = Bundle.read(unpack(read_limited(opened, limits.CARRIED_BYTES, "export it again", str(file))))
     except OSError as error:
-        remedy = "name the folder that `raftcluster certs export` has written"
+        remedy = "specify the folder written by `raftcluster certs export`"
         raise StorageRefusal(f"{file}: {error.strerror}", subject=str(file), remedy=remedy) from error
     except FrameError as error:
-        raise StorageRefusal(f"{file} is no bundle: {error}", subject=str(file), remedy="export it again") from error
+        text = f"{file} is not a bundle: {error}"
+        raise StorageRefusal(text, subject=str(file), remedy="export it again") from error
     with DataDirectory.open(path) as directory:
         node = read_object(directory.path / "request.json")
         attempt = read_object(directory.path / "join.json")
@@ -498,10 +499,10 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
             )
         node_id = attempt.get("node_id")
         if not isinstance(node_id, str):
-            raise damaged(directory.path / "join.json", "it names no node id")
+            raise damaged(directory.path / "join.json", "it has no node id")
         if all(member.node_id != node_id for member in bundle.members):
             raise rejected(
-                "wrong-bundle", f"{file} is for another host", subject=str(file), remedy="carry the right one"
+                "wrong-bundle", f"{file} is for another host", subject=str(file), remedy="use the bundle for this host"
             )
         keystore = Keystore(directory, bundle.facts.cluster_id, node_id)
         joined = store_member(bundle, directory, keystore, node_id, node, _trust_whole_chain)
@@ -520,4 +521,4 @@ def _trust_whole_chain(links: Sequence[ManifestLink]) -> list[ManifestLink]:
 
 
 def _invalid_request_file() -> Exception:
-    return rejected("malformed", "that is no request file", remedy="make it with: raftcluster certs request FILE")
+    return rejected("malformed", "not a valid request file", remedy="create one with: raftcluster certs request FILE")

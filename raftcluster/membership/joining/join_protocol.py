@@ -134,12 +134,14 @@ class Bundle:
         """Raise `FrameError` unless the roots belong to this cluster and agree with the chain."""
         for number, root in self.roots.items():
             if verify_root(root, check_dates=False) != (self.facts.cluster_id, number):
-                raise FrameError(f"the bundle's root of generation {number} is another one's", subject="bundle")
+                raise FrameError(
+                    f"the bundle's root of generation {number} is for another cluster or generation", subject="bundle"
+                )
         # A pending root is not in the chain until it is endorsed. So one root must be there, and none may differ.
         chained_roots = {link.content().generation: link.root for link in self.chain if link.root}
         in_chain = [number for number in self.roots if number in chained_roots]
         if not in_chain or any(chained_roots[number] != self.roots[number] for number in in_chain):
-            raise FrameError("the bundle's roots are not those of its chain of manifests", subject="bundle")
+            raise FrameError("the bundle's roots do not match its chain of manifests", subject="bundle")
 
     def store(
         self, keystore: Keystore, node_id: str, known_part: Callable[[Sequence[ManifestLink]], list[ManifestLink]]
@@ -153,7 +155,7 @@ class Bundle:
         manifest_chain.verify(links, cluster_id=self.facts.cluster_id)
         root = self.roots.get(self.generation)
         if root is None:
-            raise FrameError("the bundle has no root of its certificate's generation", subject="bundle")
+            raise FrameError("the bundle has no root for its certificate's generation", subject="bundle")
         keystore.store(self.generation, root, self.certificate)
         for number in sorted(set(self.roots) - {self.generation}):
             keystore.add_root(number, self.roots[number])
@@ -176,7 +178,7 @@ def _member(values: Value) -> Member:
     member = Member.of(expect(values, _MEMBER))
     check_address(member.host, member.port)
     if not all(isinstance(pin, bytes) for pin in member.pins):
-        raise FrameError(f"the keys of {member.name[:80]!r} are none", subject="bundle")
+        raise FrameError(f"the keys of {member.name[:80]!r} are malformed", subject="bundle")
     return member
 
 
@@ -189,7 +191,7 @@ def field(message: Value, name: Any, kind: type) -> Any:
 def _checked(value: Value, name: Any, kind: type) -> Any:
     """Return `value` if it has type `kind` (a bool is not an int). Otherwise raise a `FrameError` about `name`."""
     if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
-        raise FrameError(f"a message without {name!r}", subject="join")
+        raise FrameError(f"the message has no valid field {name!r}", subject="join")
     return value
 
 
@@ -214,7 +216,7 @@ def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type
     Raises `Rejected` unless it has all the fields in `kinds`, no others except those in `optional`, and valid values.
     """
     if not isinstance(message, dict) or not set(kinds) <= set(message) <= {*kinds, *optional}:
-        raise rejected("malformed", "that is no request that is answered here")
+        raise rejected("malformed", "unsupported request")
     for name, value in message.items():
         kind = kinds.get(name) or optional[name]
         if not isinstance(value, kind) or isinstance(value, bool):
@@ -222,7 +224,7 @@ def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type
         if isinstance(value, str) and not 1 <= len(value.encode("utf-8", "surrogatepass")) <= limits.NAME_BYTES:
             raise rejected("malformed", f"field {name} of the request is too long, or empty")
     if len(message["nonce"]) != NONCE_BYTES:
-        raise rejected("malformed", "that is no request that is answered here")
+        raise rejected("malformed", "unsupported request")
     return message
 
 
@@ -243,9 +245,9 @@ def request_chain(
             raise Unavailable(f"{sockets.text(address)} has an empty data directory", subject=stream.address)
         if cluster_id is not None and theirs != cluster_id:
             raise OtherCluster(
-                f"{sockets.text(address)} answers as cluster {theirs!r:.80}, this node is of {cluster_id}",
+                f"{sockets.text(address)} answers as cluster {theirs!r:.80}, but this node belongs to {cluster_id}",
                 subject=sockets.text(address),
-                remedy="give each cluster of a host a port of its own, or tell the members the right address; "
+                remedy="give each cluster on a host its own port, or tell the members the right address; "
                 "if this node's cluster was destroyed: raftcluster destroy --tombstone FILE, "
                 "with a file that its other hosts keep in DIR-destroyed",
             )
@@ -257,9 +259,11 @@ def request_chain(
             error = refusal(answer)
             if error.code in (CHAIN_UNKNOWN, CHAIN_BEHIND):
                 raise error
-            raise Unavailable(f"{sockets.text(address)} shows no chain of manifests: {error}", subject=stream.address)
+            raise Unavailable(
+                f"{sockets.text(address)} did not send its chain of manifests: {error}", subject=stream.address
+            )
         if not isinstance(answer, dict) or not isinstance(answer.get("chain"), list):
-            raise FrameError("the answer is no chain of manifests", subject=stream.address)
+            raise FrameError("the answer is not a chain of manifests", subject=stream.address)
         return [ManifestLink.check(values) for values in answer["chain"]]
 
 
@@ -271,7 +275,7 @@ def receive_bundle(
     while True:
         answer = stream.receive(timeout=4 * PROGRESS_INTERVAL)
         if not isinstance(answer, dict):
-            raise FrameError("the member's answer is no message", subject=stream.address)
+            raise FrameError("the member's answer is malformed", subject=stream.address)
         if "refused" in answer:
             raise refusal(answer)
         if "bundle" in answer:

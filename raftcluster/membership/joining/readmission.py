@@ -81,7 +81,7 @@ class ReadmissionClient:
         """
         known = self._keystore.chain()
         if not known:
-            raise rejected("chain-unknown", "this node knows no manifest to begin with", remedy="join again")
+            raise rejected("chain-unknown", "this node has no manifest to start from", remedy="join again")
         errors: list[RaftclusterError] = []
         is_current = False
         for peer in peers:
@@ -97,7 +97,7 @@ class ReadmissionClient:
             except Removed:
                 raise
             except RaftclusterError as error:
-                log.debug("readmission through %s has failed: %s", peer.node_id, error)
+                log.debug("readmission through %s failed: %s", peer.node_id, error)
                 errors.append(error)
                 if error.code in (CHAIN_BEHIND, "chain-forked"):
                     self.other_chains |= {peer.node_id}
@@ -153,7 +153,7 @@ class ReadmissionClient:
             if error.code != Removed.code:
                 raise
             if self._node_id in newest.voters and not is_leaving:
-                raise Unavailable(f"{error.message}, which the chain of manifests does not bear out yet") from error
+                raise Unavailable(f"{error.message}, but the chain of manifests does not confirm that yet") from error
             raise Removed(error.message, subject=error.subject, remedy=error.remedy) from error
 
     def _check_member(self, address: Address, root: bytes) -> None:

@@ -72,9 +72,9 @@ MIN_POSTDATED_AGE_MS: Final = 3_000
 This leaves time for other work if a clock keeps jumping.
 """
 POSTDATED_ALARM: Final = (
-    "this node's certificate is not valid yet: a clock was ahead when it was made, or this host's is behind. "
+    "this node's certificate is not valid yet: a clock was ahead when it was issued, or this host's is behind. "
     "Hosts cannot join, and older versions cannot link. "
-    "Check the clocks; the certificate is renewed once a majority of the members runs"
+    "Check the clocks; the certificate is renewed once a majority of the members is running"
 )
 GATHER_TIMEOUT_MS: Final = 3_000
 """How long a generation that admits a host waits for other invited hosts before it is minted.
@@ -88,7 +88,7 @@ ISOLATED_ALARM: Final = (
     "If they have destroyed the cluster, bring their tombstone here with raftcluster destroy --tombstone FILE"
 )
 OTHER_PRODUCT_ALARM: Final = (
-    "the product of this cluster is {!a}, this node runs {!a}. If the product was renamed: "
+    "the product of this cluster is {!a}, but this node runs {!a}. If the product was renamed: "
     "raftcluster members rename-product"
 )
 READMISSION_DELAY: Final = 3.0
@@ -167,7 +167,7 @@ def _check_links(local: NodeState) -> list[Action]:
     if local.isolated_s >= ISOLATED_ALARM_DELAY:
         actions.append(Alarm("alone", ISOLATED_ALARM))
     if local.expired:
-        remedy = "it is renewed once a majority of the members runs: start them, and check the clocks"
+        remedy = "it is renewed once a majority of the members is running: start them, and check the clocks"
         actions.append(Alarm("certificate-expired", f"this node's certificate has expired; {remedy}"))
     if local.postdated:
         actions.append(Alarm("certificate-not-yet-valid", POSTDATED_ALARM))

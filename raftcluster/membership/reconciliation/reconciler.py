@@ -221,7 +221,7 @@ class Reconciler(Background):
         still commit later, just as after a crash.
         """
         super().close()
-        self._answers.put(OutcomeUnknown("the node was closed meanwhile", subject=self._host.name))
+        self._answers.put(OutcomeUnknown("the node was closed in the meantime", subject=self._host.name))
         self.join()
 
     def troubles(self) -> dict[str, str]:
@@ -496,7 +496,11 @@ class Reconciler(Background):
             certificate = minted.certificates[node_id]
             issued[node_id] = [request, certificate, fingerprint(certificate)]
         self._propose(["minted", number, minted.root_pem, manifest, minted.manifest_signature, issued])
-        log.info("generation %d minted for %d nodes; its root key is gone with the child", number, len(requests))
+        log.info(
+            "generation %d minted for %d nodes; its root key was discarded with the child process",
+            number,
+            len(requests),
+        )
 
     def _is_first_report(self, view: ClusterView, product: Value, features: Collection[Value]) -> bool:
         """Return True if this node is the only member, and reports an unchanged product and only default features."""
@@ -530,7 +534,7 @@ class Reconciler(Background):
                 peers.append(secrets.choice(others))
             trust = self._readmission.attempt(peers, self._trust.presented, is_leaving=is_leaving)
         except Removed as error:
-            log.warning("%s: this node stops", error.message)
+            log.warning("%s: stopping this node", error.message)
             self._on_removed()
             self._stopped = True
             return
@@ -583,14 +587,14 @@ class Reconciler(Background):
         try:
             statement = self._destruction_recorder.accept(tombstone, source)
         except RaftclusterError as error:
-            log.warning("no tombstone of this cluster from %s: %s", source, error)
+            log.warning("no valid tombstone for this cluster from %s: %s", source, error)
             self._tombstone = None
             return
         self._tear_down(statement.event_id, statement.keep_software)
 
     def _tear_down(self, event_id: str, keep_software: bool, unheard: Sequence[str] = ()) -> None:
         self._destruction_recorder.mark(event_id, keep_software, unheard)
-        log.warning("cluster destroyed: this node stops and removes its data")
+        log.warning("cluster destroyed: stopping this node and removing its data")
         self._on_destroyed()
         self._stopped = True
 

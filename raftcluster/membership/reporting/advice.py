@@ -132,8 +132,9 @@ class Situation:
             others = [endorser for endorser in self.endorsers if endorser != name]
             awaited = [other for other in others if self.standings.get(other) is not MemberStanding.UP]
             if awaited and not self.can_change_members(MemberStanding.UP):
-                return f"{name} runs, and waits for {' and '.join(sorted(awaited))} to endorse its new certificate"
-            return f"{name} runs, and waits for a new certificate"
+                names = " and ".join(sorted(awaited))
+                return f"{name} is running and is waiting for {names} to endorse its new certificate"
+            return f"{name} is running and is waiting for a new certificate"
         return f"{name} {standing.value}"
 
 
@@ -180,7 +181,7 @@ def step_for(situation: Situation, name: str) -> Step:
         case MemberStanding.REMOVED | MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
-            repair = HostCommand(name, "repair", "free space on the node's disk, or see in dmesg why it hangs")
+            repair = HostCommand(name, "repair", "free space on the node's disk, or check dmesg to see why it hangs")
             return _step(situation, name, name, [Alternative([repair])])
         case MemberStanding.FORKED | MemberStanding.FOREIGN:
             return _choose(situation, name)
@@ -223,7 +224,7 @@ def restore_backup(host: str, *conditions: Condition) -> Alternative:
     restore = HostCommand(
         host, "restore", "move the data directory away, and restore a backup with raftcluster restore"
     )
-    return Alternative([restore], conditions, Loss([], "all that has changed since the backup"))
+    return Alternative([restore], conditions, Loss([], "all changes since the backup"))
 
 
 def _step(
@@ -269,7 +270,7 @@ def _refer_to_member(situation: Situation) -> Step:
     if has_missed_certificates or situation.can_change_members(MemberStanding.UP, MemberStanding.SILENT):
         rejoin = _rejoin_with_token(situation, me, member, is_member=True)
         alternatives.append(Alternative(rejoin, [Condition("points-back", member, me)]))
-    detail = ", and may not know how the other members are"
+    detail = ", and may not know the state of the other members"
     return _step(situation, me, member, alternatives, detail=detail, if_gone=_stop_retired(situation, member))
 
 
@@ -300,7 +301,7 @@ def _start(situation: Situation, name: str) -> Step:
     is_cut_off = len(silent) > 1 and situation.standings.keys() == {me, *silent}
     detail = ", and has given up its vote for a stop" if name in situation.away else ""
     if is_cut_off:
-        detail += f", and {me} reaches no other member either, so check its network"
+        detail += f", and {me} cannot reach any other member either, so check its network"
     for other in situation.having(MemberStanding.OUTSIDE):
         detail += f", while {situation.describe(other)}"
         if other in situation.refusals:
@@ -310,7 +311,7 @@ def _start(situation: Situation, name: str) -> Step:
     if len(silent) > 1:
         start = start._replace(text=", ".join(filter(None, [start.text, "and likewise on each other stopped member"])))
     path = f"from {me} to {situation.addresses.get(name, name)}"
-    network = HostCommand(name, "network", f"if its status shows {me} out of reach, repair the network path {path}")
+    network = HostCommand(name, "network", f"if its status shows {me} as unreachable, repair the network path {path}")
     look = HostCommand(name, "look", "otherwise follow raftcluster status there")
     alternatives = [
         Alternative([start], [Condition("stopped", name)]),
@@ -495,7 +496,7 @@ def _recover(situation: Situation) -> Step:
         ]
     # A host with outdated data may have missed that the survivor was removed.
     if_gone = _stop_retired(situation, host) if host != me and situation.standings[me] in _LOST else None
-    return Step("quorum-lost", f"{cause}, so {host} must begin a new cluster", host, alternatives, if_gone)
+    return Step("quorum-lost", f"{cause}, so {host} must start a new cluster", host, alternatives, if_gone)
 
 
 def _survivors(situation: Situation) -> list[str]:
@@ -535,7 +536,7 @@ def _ask_a_member(situation: Situation) -> Step:
     if silent and situation.having(MemberStanding.UP) and not situation.can_change_members(MemberStanding.UP):
         start = Alternative([launcher.start(silent[0])], [Condition("stopped", silent[0])])
         alternatives = [start, Alternative([look_at(member)])]
-        detail = f", and too few members run to admit it, because {situation.describe(silent[0])}"
+        detail = f", and too few members are running to admit it, because {situation.describe(silent[0])}"
         return _step(situation, me, silent[0], alternatives, detail=detail, if_gone=step)
     return step
 
@@ -570,7 +571,7 @@ def _admit(situation: Situation, name: str, member: str, *, is_member: bool) -> 
     return [
         launcher.run(member, *invite),
         launcher.run_offline(
-            name, *rejoin, action="enter-token", text="enter the token that the previous command has printed"
+            name, *rejoin, action="enter-token", text="enter the token printed by the previous command"
         ),
         launcher.start(name),
     ]

@@ -8,8 +8,8 @@ def two_hosts_note(*, has_mail: bool) -> str:
     if has_mail:
         abilities = (
             "greylists, passes or defers mail (you choose with the setting on_unavailable), keeps its tables, "
-            "and releases held mail with --alone, but takes no changes and holds no new mail"
+            "and releases held mail with --alone, but accepts no changes and holds no new mail"
         )
     else:
-        abilities = "answers local reads, but takes no changes"
+        abilities = "answers local reads, but accepts no changes"
     return f"if one host fails, the other {abilities}; a third voter fixes that (docs/cluster/two-hosts.md)"

@@ -122,9 +122,9 @@ class ClusterMachine(GatedMachine):
         """Check a stored row for `verify`. Raises `ValueError` or a decoding error."""
         if table == FACTS:
             if not _FACTS[key](value):
-                raise ValueError("the fact is of another kind")
+                raise ValueError("the value has the wrong type")
         elif _KEYS[table](value) != key:
-            raise ValueError("the row is another one's")
+            raise ValueError("the row does not match its key")
 
 
 def _is_features(value: object) -> bool:

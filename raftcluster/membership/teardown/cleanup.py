@@ -77,12 +77,12 @@ def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
     content = read_object(file)
     if content is None:
         raise StorageRefusal(
-            f"{path} is not marked", subject=str(path), remedy="name the directory of a destroyed node"
+            f"{path} is not marked as destroyed", subject=str(path), remedy="specify the directory of a destroyed node"
         )
     content = {"software": "", **content}
     kinds = {"event_id": str, "node": dict, "before": dict, "software": str}
     if set(content) != set(kinds) or not all(isinstance(content[name], kind) for name, kind in kinds.items()):
-        raise damaged(file, "it does not say what to do")
+        raise damaged(file, "its fields are missing or invalid")
     check_node(content["node"], file)
     check_before(content["before"], file)
     return TeardownMarker(**content)

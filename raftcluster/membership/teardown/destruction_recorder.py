@@ -87,7 +87,7 @@ class DestructionRecorder:
         """
         known = self._keystore.chain()
         if not known:
-            raise rejected("chain-unknown", "this node knows no manifest to begin with", subject="tombstone")
+            raise rejected("chain-unknown", "this node has no manifest to start from", subject="tombstone")
         return Tombstone.unpack(data).verify(known[-1], self._keystore.cluster_id)
 
     def accept(self, data: bytes, source: str) -> DestructionStatement:

@@ -114,7 +114,7 @@ class Tombstone:
     @classmethod
     def unpack(cls, data: bytes) -> Self:
         """Parse a tombstone. Raises `FrameError`."""
-        remedy = "hand over a file *.tombstone as another host keeps it beside its data directory (DIR-destroyed)"
+        remedy = "use a *.tombstone file that another host keeps next to its data directory (in DIR-destroyed)"
         try:
             parts = unpack(data)
         except FrameError as error:
@@ -147,22 +147,22 @@ class Tombstone:
         if statement.cluster_id != cluster_id:
             raise rejected(
                 "tombstone-other",
-                f"the tombstone is of cluster {statement.cluster_id} ({statement.cluster}), "
-                f"this node is of {cluster_id}",
+                f"the tombstone is for cluster {statement.cluster_id} ({statement.cluster}), "
+                f"but this node belongs to {cluster_id}",
                 subject=statement.cluster_id,
             )
         links = manifest_chain.after(self.links, known)
         manifest = manifest_chain.verify(links, cluster_id=cluster_id)
         if links[-1].digest != statement.head:
             raise rejected(
-                "tombstone-unsigned", "the tombstone's chain ends elsewhere than it says", subject="tombstone"
+                "tombstone-unsigned", "the tombstone's chain does not match its statement", subject="tombstone"
             )
         count = len(signers(manifest, self.statement, self.signatures))
         needed = majority(len(manifest.voters))
         if count < needed:
             raise rejected(
                 "tombstone-unsigned",
-                f"the tombstone is signed by {count} of {len(manifest.voters)} voters, {needed} are needed",
+                f"the tombstone is signed by {count} of {len(manifest.voters)} voters, but {needed} are needed",
                 subject="tombstone",
                 remedy="ask another former member",
             )
@@ -237,7 +237,7 @@ class Archive:
         except FileNotFoundError:
             return
         except OSError as error:
-            log.warning("nothing in the archive %s is used: %s", self.folder, error)
+            log.warning("ignoring the archive %s: %s", self.folder, error)
             return
         for file in young:
             stored = _read(file)
@@ -274,5 +274,5 @@ def _read(file: Path) -> tuple[bytes, DestructionStatement] | None:
     except FileNotFoundError:
         return None
     except (OSError, FrameError) as error:
-        log.warning("%s is not used: %s", file, error)
+        log.warning("ignoring %s: %s", file, error)
         return None

@@ -57,7 +57,7 @@ def endorse_amendment(view: ClusterView, keystore: Keystore) -> list[Value]:
         is_named_already = previous.voters.get(node_id) == pin
         is_members_key = node_id in live and pin in live[node_id].pins
         if not is_named_already and not is_members_key:
-            raise _bad(f"the amendment names {node_id}, which is no member with that key")
+            raise _bad(f"the amendment names {node_id}, which is not a member with that key")
     return [*keystore.endorse(amendment.sequence, link_digest(amendment.manifest, b""), view.active.number)]
 
 
@@ -66,7 +66,7 @@ def _verify(view: ClusterView, pending: Generation) -> None:
     assert view.facts is not None
     pins = {node_id: fingerprint(pem) for node_id, pem in pending.certificates.items()}
     if pending.manifest != _expected(view, pins).pack():
-        raise _bad(f"the manifest of generation {pending.number} is not what follows from the members")
+        raise _bad(f"the manifest of generation {pending.number} does not match the members")
     try:
         subject = root_subject(pending.root)
         verify_manifest(pending.root, pending.manifest, pending.signature)
@@ -77,13 +77,13 @@ def _verify(view: ClusterView, pending: Generation) -> None:
     except Rejected as error:
         raise _bad(f"generation {pending.number}: {error.message}") from error
     if subject != (view.facts.cluster_id, pending.number):
-        raise _bad(f"the root of generation {pending.number} is another one's")
+        raise _bad(f"the root of generation {pending.number} is for another cluster or generation")
     live = view.live()
     for node_id, pin in pins.items():
         if subject_ids[node_id] != node_id:
             raise _bad(f"the certificate of {node_id} names another node")
         if node_id in live and pin not in live[node_id].pins:
-            raise _bad(f"{node_id} is not known by the key that its certificate is for")
+            raise _bad(f"the certificate of {node_id} is for a key that is not registered for it")
 
 
 def _expected(view: ClusterView, pins: Mapping[str, bytes]) -> Manifest:

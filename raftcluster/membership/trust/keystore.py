@@ -138,14 +138,14 @@ class Keystore:
         subject = verify_leaf(certificate, root, check_dates=False)
         if subject != SubjectId(self.cluster_id, number, self.node_id):
             raise rejected(
-                "wrong-certificate", f"the certificate is of {subject}, not of this node", subject=str(subject)
+                "wrong-certificate", f"the certificate is for {subject}, not for this node", subject=str(subject)
             )
         keys = self.keys()
         matching = [generation for generation in keys if key_matches(keys[generation], certificate)]
         if not matching:
             raise rejected(
                 "key-lost",
-                f"the certificate of generation {number} is for another key than this node's",
+                f"the certificate of generation {number} does not match this node's key",
                 subject=str(subject),
                 remedy="remove this node and let it join again",
             )
@@ -246,17 +246,17 @@ class Keystore:
                 if not isinstance(last_sequence, int):
                     raise TypeError("no number")
             except (FrameError, TypeError, ValueError) as error:
-                raise damaged(file, "what this node has endorsed is not known") from error
+                raise damaged(file, "this node's last endorsement cannot be read") from error
             if (cluster_id, last_sequence, last_digest) == (self.cluster_id, sequence, digest):
                 return [public, signature]
             # Only the same cluster's numbers count, because a recovered cluster starts its own chain.
             if cluster_id == self.cluster_id and last_sequence >= sequence:
                 raise rejected(
                     "endorsed-another",
-                    f"this node has endorsed manifest number {last_sequence} already, "
-                    f"another one than {digest.hex()[:16]}",
+                    f"this node has already endorsed manifest number {last_sequence}, "
+                    f"which differs from {digest.hex()[:16]}",
                     subject=str(sequence),
-                    remedy="two leaders cannot have made this: verify the cluster before you go on",
+                    remedy="two leaders cannot have caused this: verify the cluster before you continue",
                 )
         key = self._read(signing, "node.key")
         endorsement = [public_key(key), sign(key, endorsed(digest))]

@@ -49,7 +49,7 @@ def after(links: Sequence[ManifestLink], known: ManifestLink) -> list[ManifestLi
             raise _forked(known, link)
     raise rejected(
         "chain-unknown",
-        f"the chain of manifests does not hold number {ours.sequence}, the last one that is known here",
+        f"the chain of manifests does not contain number {ours.sequence}, the last one that this node knows",
         subject="chain",
         remedy=REMEDY,
     )
@@ -61,11 +61,11 @@ def verify(links: Sequence[ManifestLink], *, cluster_id: str = "") -> Manifest:
     The dates of the roots are not checked.
     """
     if not links:
-        raise rejected("chain-unknown", "an empty chain of manifests", subject="chain", remedy=REMEDY)
+        raise rejected("chain-unknown", "the chain of manifests is empty", subject="chain", remedy=REMEDY)
     previous_link = links[0]
     previous = previous_link.content()
     if cluster_id and previous.cluster_id != cluster_id:
-        raise _broken(previous, f"is of cluster {previous.cluster_id}, not of {cluster_id}")
+        raise _broken(previous, f"belongs to cluster {previous.cluster_id}, not to {cluster_id}")
     for link in links[1:]:
         manifest = link.content()
         _check_succession(previous_link, previous, link, manifest)
@@ -95,7 +95,7 @@ def endorsers(link: ManifestLink, known: Manifest) -> list[str]:
 def _check_succession(previous_link: ManifestLink, previous: Manifest, link: ManifestLink, manifest: Manifest) -> None:
     """Raise `Rejected` unless `link` follows the previous link and is endorsed by a majority of that link's voters."""
     if manifest.cluster_id != previous.cluster_id:
-        raise _broken(manifest, f"is of cluster {manifest.cluster_id}")
+        raise _broken(manifest, f"belongs to cluster {manifest.cluster_id}")
     if manifest.previous != previous_link.digest or manifest.sequence <= previous.sequence:
         raise _broken(manifest, f"does not follow number {previous.sequence}")
     # A link with a root starts a later generation. One without is an amendment within the same generation.
@@ -110,8 +110,8 @@ def _check_succession(previous_link: ManifestLink, previous: Manifest, link: Man
     if len(endorser_ids) < needed:
         raise rejected(
             "chain-unendorsed",
-            f"generation {manifest.generation} is endorsed by {len(endorser_ids)} of {len(previous.voters)} voters "
-            f"before it, {needed} are needed",
+            f"generation {manifest.generation} is endorsed by {len(endorser_ids)} of {len(previous.voters)} previous "
+            f"voters, but {needed} are needed",
             subject="chain",
             remedy=REMEDY,
         )
@@ -136,9 +136,9 @@ def _forked(one: ManifestLink, other: ManifestLink) -> Rejected:
     number = one.content().sequence
     return rejected(
         "chain-forked",
-        f"there are two manifests number {number}; both are endorsed by: {', '.join(both) or 'no node'}",
+        f"there are two manifests with the number {number}; both are endorsed by: {', '.join(both) or 'no node'}",
         subject="chain",
-        remedy="one of the two clusters is not yours: trust neither before you know which",
+        remedy="one of the two clusters is not yours: trust neither until you know which",
     )
 
 

@@ -72,7 +72,7 @@ def test_an_emptied_first_host_is_killed_while_it_replaces_itself(tmp_path: Path
         site.kill(1)
         emptied = time.monotonic()
         shutil.rmtree(tmp_path / "mx1")
-        for step in ("the former mx1 is replaced", "mx1 joins cluster", "raftcluster.forming: generation"):
+        for step in ("the former mx1 will be replaced", "mx1 joins cluster", "raftcluster.forming: generation"):
             for log in tmp_path.glob("*.log"):
                 log.write_text("")
             site.start(1)

@@ -53,4 +53,4 @@ def test_three_hosts_form_one_cluster_behind_their_firewalls(tmp_path: Path) -> 
         in_its_namespace = ["nsenter", "--mount", "--target", str(site.children[3].counters.pid)]
         subprocess.run([*in_its_namespace, "mount", "--bind", volume, directory], check=True, timeout=60)
         eventually(lambda: log.read_text().count(" runs in ") > starts, 60, "the former member runs again")
-        assert "is replaced" not in log.read_text()
+        assert "will be replaced" not in log.read_text()
