@@ -1,4 +1,4 @@
-# The component of bloom.py.
+# Native implementation of bloom.py.
 
 
 cdef inline uint32_t pattern_of(uint64_t hashed) noexcept:
@@ -6,7 +6,7 @@ cdef inline uint32_t pattern_of(uint64_t hashed) noexcept:
 
 
 cdef Py_ssize_t hash_some(keys, uint64_t* hashes, Py_ssize_t most) except -1:
-    """Hash the next keys of an iterator and return their number. With several at hand, their waits for memory overlap."""
+    """Hash the next keys of an iterator and return their count. Batching lets their cache misses overlap."""
     cdef Py_ssize_t count = 0
     for key in keys:
         hashes[count] = hash(key)

@@ -1,4 +1,4 @@
-# The components of rows.py.
+# Native implementation of rows.py.
 
 from cpython.bytearray cimport PyByteArray_AsString
 from cpython.list cimport PyList_GetItem
@@ -60,7 +60,7 @@ cdef class RowFinder:
         self.removed, self.failure, self.refusal = removed, failure, refusal
 
     cdef inline expect(self, key):
-        """Have the processor fetch what `get` reads first."""
+        """Prefetch the memory that `get` reads first."""
         if self.keys is not None:
             prefetch(self.keys.word_of(hash(key)))
 
@@ -98,7 +98,7 @@ cdef inline KeyPlace place_of(bytes key, Py_ssize_t number) except *:
 
 
 cdef inline bint is_before(const KeyPlace* one, const KeyPlace* other) noexcept nogil:
-    """By key, then by number."""
+    """Compare by key, then by number."""
     if one.prefix != other.prefix:
         return one.prefix < other.prefix
     return (memcmp(one.data, other.data, min(one.size, other.size)) or one.size - other.size or one.number - other.number) < 0
@@ -125,7 +125,7 @@ cdef void sort_places(KeyPlace* places, KeyPlace* spare, Py_ssize_t count) noexc
 
 @cython.final
 cdef class sorted_rows:
-    """Rows are made one at a time, so each reuses the memory of the one before."""
+    """Iterator over rows in key order. Rows are built lazily, so each reuses the memory of the previous one."""
 
     cdef list keys, values
     cdef bytes kept, removed
@@ -167,7 +167,7 @@ cdef class sorted_rows:
 
 @cython.final
 cdef class merged_rows:
-    """A heap has the place of the next row of each source that has one."""
+    """K-way merge of sorted sources, using a heap of each source's next row."""
 
     cdef list sources, rows
     cdef bytes removed, last
@@ -217,7 +217,7 @@ cdef class merged_rows:
         raise StopIteration
 
     cdef bint read(self, Py_ssize_t source, KeyPlace* place) except -1:
-        """False at the end of the source. `rows` keeps the key that the place points to."""
+        """Read a source's next row, or return False at its end. `rows` keeps alive the key that `place` points to."""
         cdef tuple row = next(self.sources[source], None)
         if row is not None:
             place[0] = place_of(row[0], source)

@@ -1,5 +1,5 @@
 # cython: language_level=3, auto_pickle=False, cdivision=True, nonecheck=True
-"""All components in one module, with what they share. It imports nothing of the package, and uses Python's stable ABI only."""
+"""All native kernels and their shared helpers. The module imports nothing from raftcluster, and uses only the stable ABI."""
 
 cimport cython
 from cpython.bytes cimport PyBytes_AsString, PyBytes_FromStringAndSize
@@ -29,7 +29,7 @@ cdef inline uint8_t* data_of(bytes value) except NULL:
 
 
 cdef inline bytes new_bytes(const uint8_t* data, Py_ssize_t size):
-    """With NULL for `data` the caller fills it."""
+    """Return a new bytes object. If `data` is NULL, the caller must fill it."""
     return PyBytes_FromStringAndSize(<const char*>data, size)
 
 
@@ -45,7 +45,7 @@ cdef inline bint is_ascii(value) except -1:
 
 
 cdef inline uint64_t read_number(const uint8_t* data, int size) noexcept:
-    """Big endian, as `write_number`."""
+    """Read a big-endian number, as written by `write_number`."""
     cdef uint64_t number = 0
     cdef int at
     for at in range(size):

@@ -1,4 +1,4 @@
-# The components of batch_io.py.
+# Native implementation of batch_io.py.
 
 cimport libc.errno
 cimport libc.string

@@ -1,11 +1,11 @@
-# The component of protocol.py.
+# Native implementation of the request parser in protocol.py.
 
 cdef enum:
     ATTRIBUTE_NAMES = 10
 
 
 cdef bint find_attributes(bytes data, Py_ssize_t most_lines, const Span* names, Span* values) noexcept:
-    """False unless `data` is exactly one request without CR. The value of a name that it lacks is NULL."""
+    """Fill in `values`, with NULL for a missing attribute. Return False unless `data` is one request without CR."""
     cdef const uint8_t* line = data_of(data)
     cdef const uint8_t* last = line + len(data) - 1
     cdef const uint8_t* end

@@ -1,4 +1,4 @@
-# The component of batch.py. `GreylistMachine.apply` is the specification; the comments name its steps.
+# Native implementation of batch.py. `GreylistMachine.apply` is the specification; the comments name its steps.
 
 cdef packed struct CheckHead:  # check.HEAD
     uint8_t[8] revision
@@ -52,7 +52,7 @@ cdef enum AliasTarget:
 
 
 cdef inline bint is_small(const uint8_t* number) noexcept:
-    """Return True if a number of eight bytes is far from overflowing."""
+    """Return True if an eight-byte number is far from overflowing."""
     return number[0] == 0
 
 
@@ -85,19 +85,19 @@ cdef bytes pack_result(uint8_t passes, bint before, int64_t first, int64_t left,
 
 @cython.final
 cdef class BatchTable:
-    """Reads and writes the three layers of a `batch.DirectTable`."""
+    """Access to the three layers of a `batch.DirectTable`."""
 
     cdef dict changes, frozen
     cdef object stored
     cdef RowFinder finder
-    """This is the same object as `stored` if C can call that directly, and otherwise None."""
+    """The same object as `stored` if C can call it directly, otherwise None."""
 
     def __init__(self, table):
         self.changes, self.frozen, self.stored = table
         self.finder = self.stored if isinstance(self.stored, RowFinder) else None
 
     cdef bytes expect(self, const uint8_t* data, Py_ssize_t size):
-        """Return a key, and start to fetch its row, so that the waits for memory of several keys overlap."""
+        """Return a key, and prefetch its row so that the cache misses of several keys overlap."""
         cdef bytes key = new_bytes(data, size)
         if self.finder is not None:
             self.finder.expect(key)
@@ -123,7 +123,7 @@ cdef class CheckBatch:
     cdef list due_keys
     """The keys whose expiry is due in `minute`."""
     cdef int64_t[4] count
-    """What is still to be added to the counts of `node`."""
+    """Pending increments to the counts of `node`."""
     cdef bint has_count
     cdef Py_ssize_t new_aliases
 
@@ -148,7 +148,7 @@ cdef class CheckBatch:
                 result = self.check(&check)
             except MemoryError:
                 raise
-            except Exception:  # A check reads before it writes, so `apply` meets the same error.
+            except Exception:  # A check reads before it writes, so `apply` will hit the same error.
                 break
             if result is None:
                 break
@@ -391,7 +391,7 @@ cdef class CheckBatch:
         return key
 
     cdef add_due(self, key, int64_t expires):
-        """Note a key for the expiry index, as `expiry.add_due` does."""
+        """Queue a key for the expiry index, as `expiry.add_due` does."""
         cdef int64_t minute = expires // self.terms.minute_ms + 1, hour = self.terms.hour_minutes
         if expires - self.time > self.terms.day_ms:
             minute += (hour - minute % hour) % hour

@@ -1,12 +1,12 @@
-# `Sieve` of stage1_screen.py. It has no rule of its own: it cuts a mail into parts, and asks `Rules` about them.
+# `Sieve` of stage1_screen.py. It contains no rules: it splits a mail into parts, and passes them to `Rules`.
 
 from cpython.tuple cimport PyTuple_GetItem
 
 cdef enum:
-    MAILS_AHEAD = 4  # The texts of a mail are fetched from memory this many mails before they are read.
-    PART_BYTES = 255  # SMTP allows no longer address or name. Python takes them all the same.
+    MAILS_AHEAD = 4  # Prefetch distance for a mail's strings, in mails.
+    PART_BYTES = 255  # SMTP allows no longer address or name. Longer ones are left to Python.
 
-cdef enum:  # These are the indexes of the fields of `Mail`.
+cdef enum:  # Field indexes of `Mail`.
     CLIENT, CLIENT_NAME, SENDER, RECIPIENT, INSTANCE, AUTHENTICATED, SPF_PASS, HELO, MAIL_POOL
 
 
@@ -21,7 +21,7 @@ cdef inline Span whole(bytes value) except *:
 
 
 cdef inline Span ascii_text(value) except *:
-    """Return the bytes of a text in ASCII, or an empty span for any other value."""
+    """Return the bytes of an ASCII string, or an empty span for any other value."""
     cdef Span text = Span(<const uint8_t*>"", 0)
     if is_ascii(value):
         text.data = <const uint8_t*>PyUnicode_AsUTF8AndSize(value, &text.size)
@@ -37,7 +37,7 @@ cdef inline bint is_label(value) except -1:
 
 
 cdef inline bint has_plain_fields(mail) except -1:
-    """Return True if the fields of a `Mail` that make its command have the usual types and lengths."""
+    """Return True if the fields of a `Mail` that go into its command have the usual types and lengths."""
     if type(field(mail, CLIENT)) is not str or not is_part(field(mail, CLIENT)):
         return False
     if not (is_part(field(mail, SENDER)) and is_part(field(mail, RECIPIENT))):
@@ -67,7 +67,7 @@ cdef int64_t read_ipv4(Span text) noexcept:
 
 
 cdef keep(dict parts, key, part, Py_ssize_t most):
-    """Remember a part and return it. A dictionary that is full begins again."""
+    """Cache a part and return it. A full cache is cleared."""
     if len(parts) >= most:
         parts.clear()
     parts[key] = part
@@ -107,7 +107,7 @@ cdef class Sieve:
         return places
 
     cdef expect(self, mail):
-        """Have the processor fetch the client, the name and the addresses of a mail."""
+        """Prefetch the client, the name and the addresses of a mail."""
         cdef Py_ssize_t at
         if type(mail) is self.mail_class:
             for at in range(RECIPIENT + 1):

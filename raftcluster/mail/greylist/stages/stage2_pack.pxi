@@ -1,4 +1,4 @@
-# `CheckPacker` of stage2_pack.py. The comments name the Python functions whose results it must have.
+# `CheckPacker` of stage2_pack.py. The comments name the Python functions whose results it must match.
 # It reads the fields of a mail with the functions of stage1_screen.pxi.
 
 cdef extern from "string.h":
@@ -7,10 +7,10 @@ cdef extern from "string.h":
 cdef enum:
     SHAPE_NUMBERS = 3  # See `shape_of`.
     DIGEST_BYTES = 16
-    NETWORKS_MAX = 8  # A client has no more networks, under the present and the former widths.
+    NETWORKS_MAX = 8  # Maximum number of networks per client, under the current and earlier prefix lengths.
     IPV4_NETWORK_BYTES = 20
 
-cdef enum:  # These are the indexes of the fields of `Findings`.
+cdef enum:  # Field indexes of `Findings`.
     SPF_POOL, MUST_WAIT, REQUEST_ID, IS_REPETITION
 
 
@@ -54,7 +54,7 @@ cdef int add_alias(Draft* command, bytes kind, bint is_triplet, Span client, Spa
 
 
 cdef inline Py_ssize_t token_end(const uint8_t* text, Py_ssize_t at, Py_ssize_t end) noexcept:
-    """Return the end of the run of digits and small letters that begins at `at`."""
+    """Return the end of the run of digits and lowercase letters that starts at `at`."""
     while at < end and (is_numeral(text[at]) or c'a' <= text[at] <= c'z'):
         at += 1
     return at
@@ -203,7 +203,7 @@ cdef class CheckPacker:
     cdef bytes node_id, node, attempt, known_sender, correspondent, former, any_network, spf_pool
     cdef dict networks, names, shapes, recipients
     cdef uint64_t revision
-    cdef int[NETWORKS_MAX] prefixes  # These are the different widths of IPv4 networks, the present one first.
+    cdef int[NETWORKS_MAX] prefixes  # The distinct IPv4 prefix lengths, the current one first.
     cdef int prefix_count, kept, null_flag, hashed_flag, client_flag, aliased_flag, access_line_flag
     cdef bint auto_allow, privacy, has_aliases, pools, senders, by_domain, correspondents
 
@@ -267,7 +267,7 @@ cdef class CheckPacker:
         return count
 
     cdef bytes command_of(self, mail, findings, allow, list ids):
-        """Return the command that `CheckRequest` would make, and append its id. None leaves the mail to Python."""
+        """Return the command that `CheckRequest` would build, and append its id. None leaves the mail to Python."""
         client = field(mail, CLIENT)
         name = field(mail, CLIENT_NAME)
         given = field(mail, SENDER)
@@ -342,7 +342,7 @@ cdef class CheckPacker:
         self, Draft* command, Span network, bytes pool, spf_pool, Span sender, Span service, tuple forms,
         bint may_pass, bint has_spellings,
     ):
-        """Append the aliases that `CheckRequest._aliases` would make."""
+        """Append the aliases that `CheckRequest._aliases` would build."""
         cdef Span[2] clients
         cdef Draft named
         cdef Py_ssize_t at, count = 1
