@@ -100,7 +100,10 @@ class SharedFiles:
         return {} if self._writer is None else {"files": self._writer.status}
 
     def alarms(self) -> dict[str, str]:
-        """Return the alarm `files-unusable`, by code, if this host's Postfix uses a file in a way that stalls mail."""
+        """Return the messages of the active alarms, by code.
+
+        The only alarm is `files-unusable`: this host's Postfix uses a file in a way that stalls mail.
+        """
         if self._writer is None or not self._writer.errors:
             return {}
         return {"files-unusable": " ".join(self._writer.errors)}
@@ -364,7 +367,7 @@ def _no_file(name: str, which: str = "") -> Rejected:
 
 
 def _check_text(name: str, text: str) -> None:
-    """Check a text as each host will. If this host has no Postfix, leave the check to the other hosts."""
+    """Validate a file's text with `postmap`, as each host will. Does nothing if this host has no Postfix."""
     try:
         if find("postmap"):
             with TemporaryDirectory(prefix="raftcluster-") as folder:

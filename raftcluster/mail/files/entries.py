@@ -116,7 +116,7 @@ def without_duplicates(name: str, text: str, *, force: bool) -> str:
 
 
 def find_doubts(name: str, text: str) -> Iterator[Doubt]:
-    """Yield the doubtful lines of a file, in their order."""
+    """Yield the lines that Postfix would probably not read as their author intended, in file order."""
     ending = name.rpartition(".")[2]
     if ending == "txt":
         return

@@ -13,7 +13,10 @@ from raftcluster.mail.files.remote import CALLS
 
 
 class FilesExtension(Extension):
-    """Provides `files` once opened. Writes the files to `folder`, unless that is None or the node is an arbiter."""
+    """The node extension that provides `node.files`.
+
+    It writes the files to `folder`, unless that is None or the node is an arbiter.
+    """
 
     name = "files"
     calls = CALLS

@@ -257,7 +257,10 @@ def _is_served_by_proxy(configuration: Configuration, use: Use) -> bool:
 
 
 def is_noticed(use: Use, uses: list[Use], configuration: Configuration) -> bool:
-    """Return whether each process that reads the file also has the `CHANGED` table open."""
+    """Return whether Postfix notices a change to this unindexed file without a reload.
+
+    It does if each process that reads the file also has the `CHANGED` table open.
+    """
     indexes = [each for each in uses if each.name == CHANGED and not each.is_read_once]
     signals = {each.setting for each in indexes if each.is_proxied == use.is_proxied}
     if use.setting in signals or (use.is_proxied and signals):

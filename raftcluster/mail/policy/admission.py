@@ -15,7 +15,7 @@ T = TypeVar("T")
 LEAST_CHECKS: Final = 16
 """Initial and minimum number of concurrent checks on an overloaded node."""
 CALM_SECONDS: Final = 10.0
-"""The overload ends once no check has been overdue for this long."""
+"""Time in seconds without an overdue check after which the node no longer counts as overloaded."""
 
 
 class CheckAdmission(Generic[T]):

@@ -21,7 +21,7 @@ POLICY_WAITING_READS: Final = 32
 
 
 OnRequest = Callable[["PolicyConnection", Request], str | None]
-"""Request handler. Returns the action, or None if `PolicyConnection.answer` will be called later."""
+"""Request handler. Returns Postfix's action, or None if `PolicyConnection.answer` will be called later."""
 
 
 class PolicyConnection:

@@ -1,8 +1,8 @@
 """The sockets of the policy server, in one epoll set.
 
-Concurrent requests arrive on separate connections. All that are ready are read before the first is checked, so that
-they share a log entry, and their answers are written together. asyncio would handle them one by one, at several times
-the cost.
+Postfix keeps its connections open and reuses them, with one request at a time on each. The poller reads from all ready
+connections before any request is checked, so that the requests share a log entry and their answers are written
+together. asyncio would handle them one by one, at several times the cost.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ class PolicyPoller:
         """
         self._job = job
         self._count_unanswered = count_unanswered
-        self._refused: dict[int, tuple[socket.socket, float]] = {}  # With accept time, by fd; oldest first.
+        # Each socket with its accept time, by fd; oldest first.
+        self._refused: dict[int, tuple[socket.socket, float]] = {}
         self.connections: dict[PolicyConnection, int] = {}
         """The open connections, each with the epoll events that it is registered for."""
         self.unflushed: set[PolicyConnection] = set()

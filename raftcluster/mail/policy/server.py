@@ -83,7 +83,7 @@ GREYLIST_SHARE: Final = 0.95
 It is below 1 so that the greylist's degraded verdict arrives before the server gives its own fallback answer.
 """
 QUEUED_SECONDS: Final = 0.05
-"""A request that has waited this long on its connection is submitted alone, not with newly arrived ones."""
+"""Queueing delay on a connection after which a request is submitted as its own batch, with its earlier deadline."""
 DURATION_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 SOURCE: Final = "policy"
 OTHER_STATES: Final = ("CONNECT", "EHLO", "HELO", "MAIL", "DATA", "BDAT", "END-OF-MESSAGE")
@@ -355,7 +355,7 @@ class PolicyServer:
         checks = batch.checks
         end = batch.asked_at + self._patience * GREYLIST_SHARE
         try:
-            # The server enforces the deadline and logs by itself, because its answer may differ from the verdict.
+            # The server enforces the deadline and logs the answers itself, since they may differ from the verdicts.
             self._intake.submit(partial(self._post, batch), [*checks.values()], end)
         except RaftclusterError as error:
             self._post(batch, range(len(checks)), [error] * len(checks))

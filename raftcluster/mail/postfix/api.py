@@ -136,7 +136,7 @@ def _finding_about(mistake: syntax.Mistake, use: PostfixUse) -> Finding:
 
 
 def first_feature(use: PostfixUse) -> Literal["greylisting", "tables", "quarantine"]:
-    """Return the feature under which to list a finding that affects all mail."""
+    """Return the name of the feature under which findings that affect all mail are listed."""
     if use.policy:
         return "greylisting"
     if use.quarantine:

@@ -19,7 +19,7 @@ class Edits:
     """
 
     def __init__(self, configuration: Configuration, *, names_directory: bool) -> None:
-        """With `names_directory`, each command gets `-c` and the directory of the configuration."""
+        """Start with no commands. With `names_directory`, each `postconf` gets the configuration directory in `-c`."""
         self._configuration = configuration
         self._postconf = ["postconf", "-c", str(configuration.directory)] if names_directory else ["postconf"]
         # The new text of each setting that the commands change, and the entry of each new service.
@@ -58,7 +58,7 @@ class Edits:
             self.note(f"For you to do: {feature} gets no commands, because {refusal}")
 
     def explain(self, heading: str) -> None:
-        """Put this comment before the next command, unless another heading replaces it first."""
+        """Set the comment that precedes the next command. A later call replaces a comment that is still pending."""
         self._heading = heading
 
     def note(self, text: str) -> None:

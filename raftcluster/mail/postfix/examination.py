@@ -1,4 +1,4 @@
-"""The check that an administrator requests. It extends the node's own check with what only the live host can show.
+"""The `postfix check` command, which adds probes of the live host to the node's own check of the configuration.
 
 It also reports what it observed, and what it could not assess. Start with `examine`.
 """
@@ -47,7 +47,10 @@ _SEE_LOG_REMEDY: Final = "Look for `fatal` and `warning` in Postfix's log."
 
 @dataclass(slots=True)
 class Examination:
-    """The result of the check. `seen` and `unjudged` contain whole sentences."""
+    """The result of `postfix check`.
+
+    `seen` lists its observations, and `unjudged` what it could not assess, both as whole sentences.
+    """
 
     findings: list[Finding]
     seen: list[str] = field(default_factory=list)

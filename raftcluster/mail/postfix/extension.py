@@ -37,7 +37,7 @@ FAILURES_BEFORE_ALARM: Final = 2
 
 
 class PostfixExtension(Extension):
-    """Watches the Postfix of a `Service`, and of any node that holds mail.
+    """The node extension that monitors the host's Postfix, in a `Service` and on any node that holds mail.
 
     The shared files that the node writes have their own alarm, so their findings are omitted here.
     """

@@ -55,7 +55,7 @@ class Rule(NamedTuple):
 
 
 class Hold(NamedTuple):
-    """One way in which mail ends up in the quarantine."""
+    """A path by which mail reaches the quarantine: a FILTER rule, and the services and filters around it."""
 
     rule: Rule
     passed: tuple[MasterService, ...]
@@ -65,7 +65,7 @@ class Hold(NamedTuple):
 
 
 class MailRoute(NamedTuple):
-    """The route of the mail that arrives at one entrance."""
+    """The path of incoming mail from one SMTP server (the entrance) through the site's filters."""
 
     entrance: MasterService
     filters: tuple[str, ...]
@@ -77,7 +77,7 @@ class MailRoute(NamedTuple):
     marker: Marker
     holds: list[Hold]
     effective_holds: list[Hold]
-    """The `holds`, except those whose rule applies before the mark is added."""
+    """The `holds`, except those whose rule looks for the spam header before it has been added."""
 
 
 def transport_name(configuration: Configuration) -> str:
@@ -130,7 +130,7 @@ def route(
         is_marked_after_arrival = marker == "content-filter"
 
     def is_too_early(hold: Hold) -> bool:
-        """Return True if the rule looks for the mark in the headers that the mail arrives with, before it is added."""
+        """Return True if the rule looks for the spam header on arrival, before the site's filter has added it."""
         is_on_arrival = len(hold.passed) == 1 and hold.rule.parameter == "header_checks"
         return is_on_arrival and hold.rule.is_about_the_mark and is_marked_after_arrival
 
@@ -173,7 +173,7 @@ def _guess_marker(
 
 
 def applied_mappings(configuration: Configuration, services: Sequence[MasterService]) -> set[str]:
-    """Return the mappings that are applied to mail that passes through these services."""
+    """Return the address mappings that Postfix applies to mail passing through these services."""
     mappings: set[str] = set()
     for service in services:
         mappings |= paths.mappings(configuration, service)

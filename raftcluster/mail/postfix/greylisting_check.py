@@ -21,7 +21,10 @@ from raftcluster.mail.restriction_names import is_action
 
 
 def check(configuration: Configuration, policy: str) -> Iterator[Finding]:
-    """Yield findings for settings that keep Postfix from querying the server at `policy`, or harm mail when it does."""
+    """Yield findings about how Postfix uses the policy server at `policy`.
+
+    They cover settings that keep Postfix from querying the server, and settings that harm mail when it does.
+    """
     for setting in port_clashes.settings_at(configuration, policy):
         problem = f"This needs the policy server's address {policy} for another program, so mail stalls."
         remedy = f"Give the node a free port with --policy, name that port in {ASK}, and restart the other program."
@@ -58,7 +61,7 @@ def _check_server(
 
 
 def _why_not_asked(configuration: Configuration, entrance: MasterService, policy: str) -> Finding:
-    """Return the finding for an entrance at which no incoming mail reaches the policy server."""
+    """Return the finding that explains why incoming mail at this SMTP server never reaches the policy server."""
     # The entrance may have a policy check in a place where it has no effect.
     for list_name in reversed(LISTS):
         items = restrictions(configuration, entrance, list_name)

@@ -197,7 +197,10 @@ def _candidates(configuration: Configuration, entrance: MasterService) -> Sequen
 
 
 def _earliest_ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
-    """Return the position of the first restriction that may end a list for all incoming mail, or else its length."""
+    """Return the position of the first restriction that may accept or reject all incoming mail.
+
+    If there is none, return the length of the list.
+    """
     ending = relaying.ending(configuration, items)
     for position, restriction in enumerate(items[:ending]):
         if relaying.may_accept_every_mailbox(configuration, restriction):
@@ -228,7 +231,7 @@ def _remark_on_tables(
 
 
 def _missing_permits(configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]) -> list[str]:
-    """Return the permits that must follow the restrictions `before`, so that no outgoing mail gets any further."""
+    """Return the permits to add after the restrictions `before`, so that no outgoing mail reaches the policy check."""
     present = {str(restriction) for restriction in before}
     missing = []
     for permit in (OWN_NETWORKS, LOGINS, *relaying.relaying_past(configuration, entrance, before)):

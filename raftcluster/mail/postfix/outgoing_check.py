@@ -28,7 +28,7 @@ _CHOOSING_CLIENTS: Final = (*relaying.CLIENT_PERMITS, "check_client_access", "ch
 
 
 class _Exposure(NamedTuple):
-    """An outgoing check that is not preceded by a barrier against relaying."""
+    """A policy check with `policy_context=outgoing` that no earlier restriction protects against relay attempts."""
 
     question: Restriction
     list_name: str
@@ -74,7 +74,7 @@ def is_in_use(configuration: Configuration, policy: str) -> bool:
 
 
 def _is_for_own_clients(configuration: Configuration, server: MasterService, policy: str) -> bool:
-    """Return True if the server rejects all but chosen clients before it can reach an outgoing check."""
+    """Return True if the server admits only selected clients, and rejects all others before any outgoing check."""
     for list_name in dict.fromkeys((*BEFORE_RCPT, *lists_at_rcpt(configuration, server))):
         admits_outsiders = False
         for restriction in relaying.reachable(restrictions(configuration, server, list_name)):

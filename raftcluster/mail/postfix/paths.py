@@ -43,7 +43,7 @@ def names(services: Iterable[MasterService]) -> str:
 
 
 def required_entrances(configuration: Configuration) -> list[MasterService]:
-    """Return `entrances`, or raise `Refusal` if there are none."""
+    """Return the SMTP servers that accept mail from other sites. Raises `Refusal` if there are none."""
     if entrance_servers := entrances(configuration):
         return entrance_servers
     remedy = "enable the service `smtp inet` in master.cf"

@@ -50,7 +50,7 @@ def default_action(configuration: Configuration, service: MasterService, questio
 
 
 def passes_unanswered(configuration: Configuration, service: MasterService, question: Restriction) -> bool:
-    """Return True if mail passes while the policy check gets no answer."""
+    """Return True if Postfix lets mail through when this policy service does not answer."""
     return question.is_trial or default_action(configuration, service, question).upper() in ("DUNNO", "OK", "PERMIT")
 
 
@@ -106,10 +106,10 @@ def _has_outgoing_context(question: Restriction) -> bool:
 def ways_to_greylist(
     configuration: Configuration, service: MasterService, policy: str
 ) -> Iterator[Sequence[Restriction]]:
-    """Yield each path by which incoming mail reaches the policy server, as a list's restrictions up to that point.
+    """Yield each path by which incoming mail reaches the policy server.
 
-    The last restriction is the policy check, or an access table that may invoke it, as at sites that greylist only some
-    mail.
+    A path consists of the restrictions of one list, up to the one that queries the server. That last restriction is the
+    policy check, or an access table that may invoke it, as at sites that greylist only some mail.
     """
     for list_name in lists_at_rcpt(configuration, service):
         items = restrictions(configuration, service, list_name)

@@ -57,7 +57,10 @@ def check(
 
 
 def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
-    """Yield a finding for each rule that sends mail to the usual quarantine address, for a node with no quarantine."""
+    """Check Postfix on behalf of a node that runs no quarantine.
+
+    Yields a finding for each rule that still sends mail to the quarantine's usual address.
+    """
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
             yield no_quarantine_at(USUAL_NODE, rule)
@@ -160,7 +163,10 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
 
 
 def _why_nothing_is_held(configuration: Configuration, route: MailRoute, rules: Sequence[Rule]) -> Finding:
-    """Return the finding for a route on which no rule sees the mark. `rules` are all rules that lead to the node."""
+    """Return the finding that explains why no FILTER rule on `route` sees the spam header.
+
+    `rules` lists all rules that lead to the node.
+    """
     marker = route.marker
     outcome = f"so marked mail from {route.entrance.key} is delivered"
     if not rules:

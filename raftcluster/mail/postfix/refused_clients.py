@@ -26,7 +26,7 @@ They stayed in main.cf even if the quick start was undone.
 
 
 def check(configuration: Configuration, server: MasterService, policy: str) -> list[Finding]:
-    """Return the findings about clients that a formerly suggested line keeps from relaying at this server."""
+    """Return findings about clients that cannot relay here because of a line that older releases suggested."""
     findings: list[Finding] = []
     for *before, last in policy_services.ways_to_greylist(configuration, server, policy):
         if last.name == ASK:
@@ -47,7 +47,10 @@ def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
 
 
 def _check_former_list(configuration: Configuration, server: MasterService, policy: str) -> Iterator[Finding]:
-    """Yield a finding if the server has `_FORMER_LIST`, and clients that need this server are refused."""
+    """Yield a finding if the recipient restrictions are the ones that older releases suggested (`_FORMER_LIST`).
+
+    It is reported only if they refuse clients that need to relay through this server.
+    """
     items = restrictions(configuration, server, RECIPIENTS)
     if [each.name for each in items if not policy_services.is_greylisting(configuration, each, policy)] != _FORMER_LIST:
         return
@@ -79,7 +82,10 @@ def _overruled_permits(configuration: Configuration, server: MasterService) -> l
 
 
 def _has_clients(configuration: Configuration, server: MasterService, permit: str) -> bool:
-    """Return True if the permit is for logins, certificates or a table of clients, and the server has such clients."""
+    """Return True if the server may have clients that match `permit`.
+
+    Only permits for SASL logins, client certificates and client access tables are considered.
+    """
     if permit == LOGINS:
         return configuration.is_on("smtpd_sasl_auth_enable", server)
     if permit == "permit_tls_clientcerts" and not configuration.value("relay_clientcerts", server):

@@ -63,7 +63,7 @@ _MAILBOX_PARAMETERS: Final = ("virtual_mailbox_maps", "relay_recipient_maps")
 
 
 def ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
-    """Return the position of the first restriction that no incoming mail gets past, or else the list's length."""
+    """Return the position of the first restriction that accepts or rejects all incoming mail, or the list's length."""
     for position, restriction in enumerate(items):
         if rejects_all(restriction) or restriction.name in _PERMITS_FOR_ALL_INCOMING:
             return position
@@ -73,7 +73,7 @@ def ending(configuration: Configuration, items: Sequence[Restriction]) -> int:
 
 
 def reachable(items: Sequence[Restriction]) -> Sequence[Restriction]:
-    """Return the restrictions up to and including the one that ends the list for all mail."""
+    """Return the restrictions that Postfix can reach, ending with the first unconditional permit, reject or defer."""
     for position, restriction in enumerate(items):
         if restriction.name == "permit" or rejects_all(restriction):
             return items[: position + 1]
@@ -100,7 +100,10 @@ def may_refuse_outsiders(restriction: Restriction) -> bool:
 
 
 def relay_permits(configuration: Configuration, items: Sequence[Restriction]) -> list[str] | None:
-    """Return the restrictions that may let outgoing mail past this list's barrier, or None if it has no barrier."""
+    """Return the restrictions that may permit outgoing mail before this list rejects it.
+
+    Returns None if the list has no barrier such as `reject_unauth_destination`.
+    """
     permits: list[str] = []
     for restriction in reachable(items):
         if is_barrier(restriction):
@@ -111,9 +114,10 @@ def relay_permits(configuration: Configuration, items: Sequence[Restriction]) ->
 
 
 def relaying_past(configuration: Configuration, service: MasterService, before: Sequence[Restriction]) -> list[str]:
-    """Return the permits whose clients may relay at this service, and get past the restrictions `before`.
+    """Return the permits for those clients that may relay at this service, and that get past `before` undecided.
 
-    `permit_sasl_authenticated` is omitted, because the policy server never defers an authenticated client.
+    `before` is the start of a restriction list. `permit_sasl_authenticated` is omitted, because the policy server never
+    defers an authenticated client.
     """
     if relay_permits(configuration, before) is not None:
         return []  # No outgoing mail gets past a barrier.
@@ -146,7 +150,7 @@ def may_permit(restriction: Restriction) -> bool:
 
 
 def may_accept_every_mailbox(configuration: Configuration, restriction: Restriction) -> bool:
-    """Return True for a recipient table that cannot be read, or that accepts every mailbox that can be listed."""
+    """Return True for a recipient access table that is unreadable, or that accepts every known mailbox of the site."""
     if restriction.name != "check_recipient_access":
         return False
     entries = read_entries(restriction.table)

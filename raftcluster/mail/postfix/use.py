@@ -11,7 +11,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import host_of, spell_address
 
 Marker = Literal["milter", "content-filter", "client"]
-"""What adds the spam header: a milter, a filter that reinjects mail, or a gateway in front of this Postfix."""
+"""The source of the spam header: a milter, a filter that reinjects mail, or a gateway in front of this Postfix."""
 
 RELEASE: Final = "127.0.0.1:9780"
 RUN_LINES: Final = "Run the commands that `raftcluster postfix lines` prints."
@@ -43,9 +43,9 @@ class PostfixUse:
     marked_by: Marker | None = None
     """What marks mail for the quarantine. By default, it is derived from the site's milters and content filter."""
     has_no_quarantine: bool = False
-    """True if the node is known to run no quarantine, so that a rule that leads to one is a finding."""
+    """True if the node is known to run no quarantine. A rule that sends mail to one is then reported."""
     has_no_files: bool = False
-    """True if the node is known to write no shared tables, so that Postfix reading one is a finding."""
+    """True if the node is known to write no shared tables. A Postfix setting that reads one is then reported."""
 
     def __post_init__(self) -> None:
         policy = self.policy

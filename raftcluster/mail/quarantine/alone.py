@@ -42,13 +42,16 @@ from raftcluster.storage.local import LocalStore
 log = logging.getLogger("raftcluster.quarantine")
 
 RETRY_SECONDS: Final = 0.5
-"""Interval between attempts to report the notes. Until one succeeds, other hosts can release the message too."""
+"""Interval between attempts to report releases without a quorum to the cluster.
+
+Until a release is reported, other hosts can release the same message again.
+"""
 REJECTED_SECONDS: Final = 60.0
 """Retry delay after a rejected report. The cluster rejects a second delivery while a member runs version 0.2."""
 TIDY_SECONDS: Final = 3_600.0
 """Interval at which the notes of messages that no longer exist are deleted."""
 REPORT_CLAIM_MILLISECONDS: Final = 30_000
-"""Duration of the claim made to report a note. It only has to cover the next command."""
+"""Duration of the claim that is taken to report a release. It only has to last until the `finish` command."""
 
 _PREFIX: Final = b"quarantine alone "
 _UNKNOWN: Final = "it is not known whether the mail server has accepted it: look into its log"
@@ -80,7 +83,10 @@ class ReleaseNote(NamedTuple):
 
 
 class AloneReleases(Background):
-    """Thread-safe store of release notes. A thread, started with the first note, reports them to the cluster."""
+    """Thread-safe store for the notes (local records) of releases that were made without a quorum.
+
+    A background thread, started with the first note, reports them to the cluster.
+    """
 
     def __init__(self, host: Host, local: LocalStore, enable_feature: Callable[[str], None]) -> None:
         super().__init__("quarantine-alone", close_seconds=5.0)
@@ -120,10 +126,10 @@ class AloneReleases(Background):
 
     @contextmanager
     def ordinary(self, ident: bytes, number: int) -> Iterator[None]:
-        """Guard a release that goes through the cluster.
+        """Mark a normal release, which goes through the cluster, as in progress for the `with` block.
 
-        Raises `Claimed` if this node has a release without a quorum to the same recipient that is running or
-        unreported.
+        Raises `Claimed` if a release without a quorum to the same recipient is in progress on this node, or has not
+        been reported yet.
         """
         recipient = (ident, number)
         with self._lock:
@@ -142,10 +148,10 @@ class AloneReleases(Background):
 
     @contextmanager
     def exclusive(self, ident: bytes, number: int, *, again: bool) -> Iterator[None]:
-        """Guard a release without a quorum.
+        """Mark a release without a quorum as in progress for the `with` block.
 
-        Raises `Claimed` while another release to this recipient is in progress. Unless `again` is set, raises
-        `AlreadyDelivered` if there is a note of an earlier one.
+        Raises `Claimed` while this node is already releasing the message to this recipient. Unless `again` is set,
+        raises `AlreadyDelivered` if there is a note of an earlier release without a quorum.
         """
         recipient = (ident, number)
         with self._lock:

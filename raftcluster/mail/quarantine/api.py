@@ -64,7 +64,10 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.search.index import SearchIndex
 
 QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
-"""The default lifetime in seconds. This exact value means that the `retention` setting applies to the message."""
+"""The default lifetime of a held message, in seconds.
+
+A message that is captured with exactly this lifetime follows the `retention` setting instead.
+"""
 QUARANTINE_PAGE: Final = 100
 """Maximum number of messages on one page of the list."""
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB

@@ -37,7 +37,7 @@ _AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
 
 
 class _Declarations(NamedTuple):
-    """What the MAIL command declares about a message."""
+    """The extensions that the MAIL command declares for a message: SMTPUTF8 and BODY=8BITMIME."""
 
     smtputf8: bool
     eight_bit: bool
@@ -98,7 +98,7 @@ class SmtpDelivery:
             return _deliver(smtp, envelope, recipient, message, left, self._declarations)
         finally:
             with suppress(OSError, smtplib.SMTPException):
-                smtp.putcmd("QUIT")  # the answer does not matter
+                smtp.putcmd("QUIT")  # The reply does not matter.
             smtp.close()
 
     def _declarations(
@@ -122,7 +122,7 @@ class SmtpDelivery:
 
 
 class PostfixDelivery(SmtpDelivery):
-    """Hands a message back to the Postfix that accepted it, so that it continues as if it had never been marked."""
+    """Delivery that hands a message back to Postfix, which then treats it as if it had never been marked as spam."""
 
     def __call__(self, envelope: Envelope, recipient: Recipient, message: bytes, left: Callable[[], float]) -> str:
         """Send the message as `SmtpDelivery` does, but with the filter's marks renamed."""
@@ -152,7 +152,7 @@ def _deliver(
 ) -> str:
     try:
         smtp.ehlo_or_helo_if_needed()
-        smtp.command_encoding = "latin-1"  # it maps the bytes of addresses to themselves
+        smtp.command_encoding = "latin-1"  # Latin-1 passes the bytes of addresses through unchanged.
         declared = declare(smtp, envelope, recipient, message)
         mail, rcpt = _parameters(smtp, envelope, recipient, len(message), declared)
         _check_reply(250, *smtp.docmd(" ".join([f"MAIL FROM:<{envelope.sender.decode('latin-1')}>", *mail])))

@@ -52,7 +52,10 @@ class HoldingSettings(NamedTuple):
 
 
 class QuarantineExtension(Extension, Perishable):
-    """Provides `quarantine` once opened. Without `holding`, the embedding application stores the messages."""
+    """The node extension that provides `node.quarantine`.
+
+    If `holding` is None, the embedding application stores the messages instead of the node.
+    """
 
     name = "quarantine"
     calls = CALLS
@@ -71,7 +74,7 @@ class QuarantineExtension(Extension, Perishable):
         self._former_mail: FormerMail | None = None
 
     def lifetime_ms(self, tables_of: Callable[[str], ReadTables]) -> int | None:
-        """See `Perishable`."""
+        """Return the lifetime in milliseconds of the held message that expires next, or None. See `Perishable`."""
         message = read_next_to_expire(tables_of(NAME))
         return None if message is None else message.expires - message.captured
 

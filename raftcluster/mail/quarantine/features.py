@@ -1,4 +1,4 @@
-"""The features of the quarantine: what was added to its replicated state since the first release."""
+"""Feature flags for the replicated commands and rules that the quarantine has gained since the first release."""
 
 from __future__ import annotations
 

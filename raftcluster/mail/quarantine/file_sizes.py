@@ -10,9 +10,12 @@ from typing import Final
 from raftcluster.mail.quarantine.id_set import find_aligned
 
 FINGERPRINT_DIGITS: Final = 20
-"""Number of trailing digits of an id that are a hash of envelope and message. The timestamp precedes them."""
+"""Length of an id's fingerprint: the hash of envelope and message that follows the timestamp, in hex digits."""
 GROUPS: Final = 16**3
-"""Number of groups. An id's last three digits select its group. Members compare groups, so this must never change."""
+"""Number of groups (hash buckets) in the index. An id's last three digits select its group.
+
+Members compare their checksums group by group, so this must never change.
+"""
 
 _ROW: Final = Struct(">16sQ")
 """Row layout: the id, with its fingerprint moved to the front, and the size."""

@@ -32,7 +32,10 @@ from raftcluster.transport.stream import Stream
 
 RELEASE_STREAM: Final = "quarantine-release"
 OUTLINE_SECONDS: Final = 60.0
-"""Interval at which a host fetches the outlines of the other hosts. It also does so before releasing their mail."""
+"""Interval at which a host fetches the Postfix configuration summaries (outlines) of the other hosts.
+
+It also fetches another host's outline before releasing mail that was held there.
+"""
 FIRST_OUTLINE_SECONDS: Final = 5.0
 OUTCOME_SECONDS: Final = 660.0
 """Timeout for the outcome of a remote delivery. Longer than the other host's timeout for its Postfix."""
@@ -65,7 +68,7 @@ def to_outline(configuration: Configuration) -> Outline:
 
 
 def differences(own: Outline, theirs: Outline) -> list[str]:
-    """Return the names of the entries in which two outlines differ."""
+    """Return the names of the entries in which two summaries of a Postfix configuration differ."""
     names = [name for name in own if name in theirs]
     if _RELAYED in names:
         names.remove("relay_domains")
@@ -73,7 +76,10 @@ def differences(own: Outline, theirs: Outline) -> list[str]:
 
 
 class HandingBack(Background):
-    """Chooses the host that delivers a released message. Its thread refreshes the peers' outlines. Thread-safe."""
+    """Chooses the host whose Postfix delivers a released message. Thread-safe.
+
+    A background thread refreshes the outlines, which summarize the Postfix configurations of the other hosts.
+    """
 
     def __init__(
         self, links: MemberLinks, local: LocalStore, other_members: Callable[[], Mapping[str, str]], deliver: Deliver
@@ -89,7 +95,10 @@ class HandingBack(Background):
         self._own: tuple[Configuration, list[int] | None] | None = None
 
     def delivery_for(self, holder: str) -> Deliver:
-        """Return the delivery for mail that the host `holder` held. Raises `DeliveryDeferred` if there is none."""
+        """Return the delivery function for mail that was held by the host `holder`.
+
+        Raises `DeliveryDeferred` if that host does not answer, and its Postfix configuration differs from this host's.
+        """
         peer = self._other_members().get(holder)
         if peer is None or not (own := self._own_outline()):
             return self._deliver
@@ -132,7 +141,7 @@ class HandingBack(Background):
         return {} if own is None else to_outline(own[0])
 
     def _learn_outline(self, peer: str) -> bool:
-        """Ask a member for its outline and store it. Return False if it does not answer."""
+        """Fetch and store the summary of a member's Postfix configuration. Return False if it does not answer."""
         link = self._links.links().get(peer)
         if link is None or RELEASE_STREAM not in link.hello.get("streams", ()):
             return False

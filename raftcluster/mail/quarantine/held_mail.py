@@ -62,7 +62,11 @@ _CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]"
 
 
 class HeldMail:
-    """Attaches a store and a delivery to `quarantine`, and owns the receiver and the copies. Thread-safe."""
+    """The components that let a node store held mail itself. Thread-safe.
+
+    It attaches a message store and a delivery to `quarantine`, and owns the LMTP receiver and the threads that copy
+    messages between hosts.
+    """
 
     def __init__(
         self,
@@ -148,7 +152,10 @@ class HeldMail:
         return ident
 
     def probe(self) -> None:
-        """Exercise the folders and the cluster as `hold` does, but hold nothing. Raises the errors of `hold`."""
+        """Test the disk and the cluster access that `hold` needs, without holding a message.
+
+        Raises the same errors as `hold`.
+        """
         self.store.probe()
         self.unacknowledged.acknowledge("probe")
         self._host.query(NAME, _read_lifetime, consistency="linearizable", deadline=QUARANTINE_CAPTURE_SECONDS)

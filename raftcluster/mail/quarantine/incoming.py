@@ -74,7 +74,10 @@ def _without_bare_line_ends(part: bytes) -> bytes:
 
 
 class Intake:
-    """The messages being read or stored. Only the receiver's thread may use it, except for `is_busy`."""
+    """Tracks the incoming messages that are being read or stored, and limits their number and total size.
+
+    Only the receiver's thread may use it, except for `is_busy`.
+    """
 
     def __init__(self, folder: Path, job: Job) -> None:
         """Large messages are spooled to `folder`. A failure of its disk counts as a failure of `job`."""
@@ -133,7 +136,7 @@ class IncomingMessage:
 
     @property
     def is_too_large(self) -> bool:
-        """Whether the message could not be held even if it were the only one."""
+        """Whether the message exceeds the size limit for a single message."""
         return self.size > limits.QUARANTINE_MESSAGE_BYTES
 
     @property

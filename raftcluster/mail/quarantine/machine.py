@@ -169,7 +169,7 @@ KINDS: Final = {each.code: each for each in Rejected.__subclasses__() if each.__
 
 
 class Content(NamedTuple):
-    """The captured and sealed fields of a message. They never change."""
+    """The immutable fields of a held message's record, which are set at capture and covered by its seal."""
 
     id: bytes
     envelope: list[Value]
@@ -219,7 +219,7 @@ class Content(NamedTuple):
 
 
 class Release(NamedTuple):
-    """The release to one recipient. Times are cluster time in milliseconds."""
+    """The state of a message's release to one recipient. Times are cluster time in milliseconds."""
 
     number: int
     state: Literal["held", "claimed", "delivered", "failed"] = "held"
@@ -568,7 +568,10 @@ def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit:
 
 
 def _evict_for_host(tables: Tables, time: int, idents: Sequence[Value], node: str) -> list[Value]:
-    """Evict those of the messages that nobody is releasing. Return their ids, and the ids that were already gone."""
+    """Evict the given messages, except those that are being released.
+
+    Return the ids of the evicted messages, and of those that were already gone.
+    """
     free, claimed = _split_by_claims(tables, time, idents)
     if read_settings(tables).when_full != "evict":  # The setting changed after the host read it.
         return []

@@ -326,7 +326,10 @@ def _refusal(code: str, text: str) -> str:
 
 
 def _deferral(deferrals: QuietLog, code: str, text: str, cause: str = "") -> str:
-    """Like `_refusal`, but for a message that Postfix will retry. Logs each cause only once a minute."""
+    """Log why a message is temporarily rejected, and return a generic reply, after which Postfix will retry.
+
+    Each cause is logged only once a minute.
+    """
     deferrals.warning(_not_held(code, text), kind=f"{code} {cause}")
     return f"{code} temporary failure, try again later"
 

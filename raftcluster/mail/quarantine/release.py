@@ -210,7 +210,10 @@ class Releaser:
             return recipient_state(recipient, self._alone.with_notes(ident, recorded))
 
     def _delivery_alone(self, message: HeldMessage) -> Deliver:
-        """Return the usual delivery, or this host's own if the usual one needs a host that is down."""
+        """Return the delivery function for `release_alone`.
+
+        That is the usual one, unless it needs a host that is down. In that case this host's own is used.
+        """
         try:
             return self._delivery_of(message)
         except DeliveryDeferred as error:

@@ -13,7 +13,7 @@ from raftcluster.mail.quarantine.search.matching import original_address
 
 
 class MessageSummary(NamedTuple):
-    """A message in a list. Times are cluster time in milliseconds."""
+    """One row of `Quarantine.list`. Times are cluster time in milliseconds."""
 
     id: str
     captured: int
@@ -30,7 +30,7 @@ class MessageSummary(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """A page of the list, in the order of capture."""
+    """A page of `Quarantine.list`, in the order of capture."""
 
     messages: list[MessageSummary]
     next: str
@@ -55,7 +55,7 @@ class RecipientState(NamedTuple):
 
 
 class Details(NamedTuple):
-    """Everything about one message. Times are cluster time in milliseconds."""
+    """The result of `Quarantine.show`: all that is recorded about a message. Times are cluster time in milliseconds."""
 
     id: str
     captured: int

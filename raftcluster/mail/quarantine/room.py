@@ -80,7 +80,10 @@ class StoreRoom(Background):
 
     @contextmanager
     def reserved(self, needed: int, deadline: float) -> Iterator[None]:
-        """Make room, if necessary, for a message that the `with` block stores. If it is refused, record why."""
+        """Evict messages, if necessary and allowed, so that the `with` block can store `needed` bytes.
+
+        If the block raises `QuarantineFull`, the reason is recorded for `refusal`.
+        """
         if self._store.size + needed > self._store.limit:
             self.make_room(needed, deadline)
         try:
@@ -146,7 +149,10 @@ class StoreRoom(Background):
         return bool(gone)
 
     def _choose(self, oldest: list[HeldMessage], excess: float) -> list[bytes]:
-        """Return the oldest messages that free `excess` bytes, or none if this host lacks most of the oldest."""
+        """Return the ids of the oldest messages whose eviction would free `excess` bytes on this host.
+
+        The list is empty unless this host has the files of more than half of `oldest`.
+        """
         stored = [each for each in oldest if each.content.id.hex() in self._store]
         if 2 * len(stored) <= len(oldest):
             return []
@@ -162,7 +168,10 @@ class StoreRoom(Background):
         return self._host.query(NAME, lambda tables, now: read_settings(tables)).when_full == "evict"
 
     def apply_retention(self) -> None:
-        """Append log entries until a changed retention is applied to all messages. An idle cluster appends none."""
+        """Append no-op log entries until a changed retention has been applied to all messages.
+
+        Each log entry updates one batch of messages, and an idle cluster would append none.
+        """
         while self._host.query(NAME, lambda tables, now: tables.get(STATE, RETENTION)) is not None:
             self._host.propose(NAME, ["evict", [], self._host.name])  # A no-op, but it triggers a tick.
             if self._closed.wait(RETENTION_REST_SECONDS):

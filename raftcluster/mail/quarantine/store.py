@@ -91,7 +91,7 @@ class MessageStore:
             return self._files.find(fingerprint)
 
     def checksums(self) -> bytes:
-        """Return the per-group checksums, from which another member learns in which groups it has the same messages."""
+        """Return a checksum of the ids in each group, which another member can compare with its own."""
         self._read_all()
         with self._files_lock:
             return self._files.checksums()

@@ -28,7 +28,7 @@ log = logging.getLogger("raftcluster.quarantine")
 
 
 class Unacknowledged:
-    """The messages in a `store` that are known never to have been acknowledged. Thread-safe."""
+    """Tracks the messages in `store` that have definitely never been acknowledged to the mail server. Thread-safe."""
 
     def __init__(self, store: MessageStore) -> None:
         self._store = store
@@ -38,7 +38,7 @@ class Unacknowledged:
         self._written: set[str] = set()
 
     def among(self, ids: Sequence[str]) -> set[str]:
-        """Return the subset of `ids` that is marked."""
+        """Return the subset of `ids` that is marked as unacknowledged."""
         marked = set()
         for ident in self._names().intersection(ids):
             with self._lock:
@@ -47,7 +47,10 @@ class Unacknowledged:
         return marked
 
     def put(self, ident: str, message: bytes | bytearray) -> None:
-        """Store a message, and mark it unless it may have been acknowledged before. Raises like `MessageStore.put`."""
+        """Store a message, and mark it as unacknowledged unless it may have been acknowledged before.
+
+        Raises the same errors as `MessageStore.put`.
+        """
         with self._lock:
             may_be_acknowledged = ident in self._store and not self._is_marked(ident)
             self._store.put(ident, message)

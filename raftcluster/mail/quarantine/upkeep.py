@@ -24,7 +24,10 @@ _DISCARD_STEP: Final = 2_000
 
 
 class Plan(NamedTuple):
-    """The ids of the messages that a bulk operation affects, and of the selected ones that it skips for safety."""
+    """The messages that a bulk discard or release would affect.
+
+    `ids` lists the messages to act on, and `left_out` the selected ones that are skipped for safety.
+    """
 
     ids: list[str]
     left_out: list[str]

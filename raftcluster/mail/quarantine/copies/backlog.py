@@ -30,13 +30,13 @@ class Count(NamedTuple):
 
 
 class Tally(NamedTuple):
-    """Counts of the messages that should be on this host by now but are missing, in each group of the backlog."""
+    """Counts of the messages that this host should have by now but does not, for each group of the `Backlog`."""
 
     to_fetch: Count
     away: Count
     lost: Count
     is_complete: bool
-    """False while the cluster may have due messages that this host does not know about yet."""
+    """False while the cluster may hold messages that this host should have, but does not know about yet."""
 
 
 class _Young(NamedTuple):
@@ -60,7 +60,7 @@ class Backlog:
         self._is_complete = False
 
     def tally(self) -> Tally:
-        """Count the messages that are due now."""
+        """Count the missing messages in each group, except those that were held too recently to be due."""
         with self._lock:
             self._ripen()
             return Tally(count(self._to_fetch), count(self._away), count(self._lost), self._is_complete)
@@ -78,13 +78,16 @@ class Backlog:
             return self._due_among(ids) | (self._young.keys() & ids)
 
     def due_among(self, ids: Sequence[str]) -> set[str]:
-        """Return the subset of `ids` that is in the backlog and due."""
+        """Return the subset of `ids` that is in the backlog and should have arrived by now."""
         with self._lock:
             self._ripen()
             return self._due_among(ids)
 
     def add(self, seconds: Mapping[str, float]) -> None:
-        """Add messages, given as a map from id to the seconds until it is due. Known messages are left unchanged."""
+        """Add missing messages, unless they are already in the backlog.
+
+        `seconds` maps each id to the grace period after which the message counts as missing.
+        """
         now = time.monotonic()
         new = seconds.keys() - self.among(list(seconds))
         with self._lock:

@@ -43,7 +43,10 @@ _States = Mapping[str, Sequence[FileState] | None]
 
 
 class CensusPage(NamedTuple):
-    """Census results for one page of messages. A file on a host with version 0.2 counts as intact."""
+    """Census results for one page of messages.
+
+    A host with version 0.2 cannot verify its files, so any file that it has counts as intact.
+    """
 
     messages: int
     single: list[str]
@@ -75,7 +78,10 @@ class Census:
         self._copies = copies
 
     def page(self, after: str) -> CensusPage:
-        """Count the copies of the page of messages after the id `after` ("" for the first). Raises `Unavailable`."""
+        """Count the copies of each message on the page that starts after the id `after`.
+
+        Pass "" for the first page. Raises `Unavailable`.
+        """
         contents, last = self._read(_to_key(after) if after else b"")
         states = self._ask_all(contents)
         ids = [each.reference for each in contents]

@@ -46,7 +46,7 @@ from raftcluster.transport.stream import Stream
 QUARANTINE_RETRY_SECONDS: Final = 2.0
 """Delay before a node asks again for a new message that it has not received."""
 QUARANTINE_SURVEY_SECONDS: Final = 600.0
-"""Interval at which a node compares all records with all its files. It grows with the number of records."""
+"""Base interval at which a node compares all records with all its files. A large quarantine uses a multiple."""
 
 
 log = logging.getLogger("raftcluster.quarantine")
@@ -70,7 +70,10 @@ _TURN_SECONDS: Final = 1.0
 It keeps them from delaying new messages.
 """
 _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
-"""To bound the load, the survey interval grows by one base interval for each multiple of this many records."""
+"""Number of records for which the pause between surveys grows by one `QUARANTINE_SURVEY_SECONDS`.
+
+This bounds the load in a large quarantine.
+"""
 _SURVEYED_AT_ONCE: Final = 1_000
 """Number of records that a survey processes between pauses."""
 _CHECKSUMS: Final = "checksums"
@@ -87,7 +90,7 @@ _ANSWERED_STATES: Final[Mapping[bytes, FileState]] = {b"intact": "intact", b"dam
 
 
 class MessageLost(Unavailable):
-    """All members answered, and none has the message. Retrying does not help."""
+    """No member has the message. All of them answered, so retrying does not help."""
 
 
 class Copies(Background):
@@ -124,7 +127,7 @@ class Copies(Background):
         self._wanted = IdSet()
         # The latest messages that this round found missing. They are fetched ahead of a long backlog.
         self._newly_wanted: list[str] = []
-        # The rest of `_wanted`, if the last round did not get through it.
+        # The remaining batches of `_wanted`, if the last round ran out of time.
         self._unasked: Iterator[list[str]] | None = None
         # Set when the store refuses a copy. Cleared when a file is deleted, when the disk has space again, and by a
         # survey.
@@ -144,9 +147,10 @@ class Copies(Background):
         host.on_apply(NAME, self._on_apply)
 
     def watch(self, on_stored: OnIds, on_gone: OnIds) -> None:
-        """Register callbacks for messages that gain both a record and a local file, and for removed records.
+        """Register callbacks for changes to the held messages.
 
-        Call this before `start`. The callbacks run on this object's background thread.
+        `on_stored` receives the ids that now have both a record and a local file, and `on_gone` the ids whose record
+        was removed. Call this before `start`. The callbacks run on this object's background thread.
         """
         self._watchers.append((on_stored, on_gone))
 
@@ -261,11 +265,11 @@ class Copies(Background):
         return tally
 
     def processes(self) -> dict[str, str]:
-        """Return the process instance of each linked member, taken from its hello, by member id."""
+        """Map the id of each linked member to the id of its current process, which the member sent in its hello."""
         return {peer: str(link.hello.get(INSTANCE)) for peer, link in self._links.links().items()}
 
     def sources(self) -> dict[str, str]:
-        """Return the entries of `processes` for the members that run the quarantine."""
+        """Like `processes`, but only for the members that run the quarantine and can therefore supply copies."""
         hellos = {peer: link.hello for peer, link in self._links.links().items()}
         return {peer: str(each.get(INSTANCE)) for peer, each in hellos.items() if STREAM in each.get("streams", ())}
 
@@ -279,7 +283,10 @@ class Copies(Background):
             return [ident for ident in ids if _receive(stream, 1)]
 
     def equal_groups(self, peer: str) -> set[int]:
-        """Return the id groups in which `peer` has the same files as this host. Propagates stream errors."""
+        """Compare checksums with `peer`, and return the groups of ids in which both hosts have the same files.
+
+        See `file_sizes` for the groups. Propagates stream errors.
+        """
         ours = self._store.checksums()
         with self._request(peer, [_CHECKSUMS]) as stream:
             theirs = _receive(stream, CHECKSUMS_BYTES)
@@ -382,7 +389,7 @@ class Copies(Background):
         self._next_survey = 0.0
 
     def _follow_members(self) -> None:
-        """Request the backlog again if a member connected or was removed, which changes where messages can be."""
+        """Request all missing messages again if a member has connected or was removed since the last round."""
         members = self._members()
         processes = self.processes()
         if self._has_new_link(processes):
@@ -449,7 +456,7 @@ class Copies(Background):
     def _forget_settled(self) -> None:
         """Drop backlog entries whose messages arrived by another route, so that the alarm clears soon.
 
-        This checks only a sample of the backlog. A survey checks the rest.
+        This checks only a sample of the backlog. The periodic survey checks all of it.
         """
         for ids in self._backlog.batches(_ROWS):
             if not any(map(self._store.has_noted, ids)) or len(self._still_lacking(ids)) == len(ids):
@@ -457,7 +464,10 @@ class Copies(Background):
             self._rest()
 
     def _still_lacking(self, ids: Sequence[str]) -> list[Content]:
-        """Return the records of those `ids` that are held but not stored here, and stop tracking the other ids."""
+        """Return the records of the messages in `ids` that are still held, but have no file on this host.
+
+        The other ids are removed from the backlog.
+        """
         stored = {ident for ident in ids if ident in self._store}
         contents = self._contents(ident for ident in ids if ident not in stored)
         settled = list({*ids} - {each.reference for each in contents})
@@ -467,7 +477,10 @@ class Copies(Background):
         return contents
 
     def _fetch(self) -> None:
-        """Request the messages in `_wanted` from the members, newest first. The next round resumes where this stops."""
+        """Request the missing messages from the members, newest first.
+
+        If the time budget runs out, the next round resumes at the same position.
+        """
         end = time.monotonic() + _TURN_SECONDS
         failed: set[str] = set()
         if self._awaited_bytes and self._has_disk_room(self._awaited_bytes):

@@ -58,18 +58,24 @@ _REST_SECONDS: Final = 0.002
 
 
 class _Inheritance(NamedTuple):
-    """What a host recorded when it first ran the quarantine in its current cluster. Times are in milliseconds."""
+    """The boundaries between a former cluster's mail and the current cluster's.
+
+    A host records them when it first runs the quarantine in its current cluster. Times are in milliseconds.
+    """
 
     cluster_id: str
     newest: str
-    """The greatest id that the cluster inherited, or an empty string."""
+    """The greatest message id that the cluster took over from its predecessor, or an empty string."""
     founded_at: int
     changed_at: int
     """When this host moved here from another cluster, or 0."""
 
 
 class FormerMail(Background):
-    """Compares the files in `store` with the records as soon as the node has a quorum, and then periodically."""
+    """Background thread that moves the mail of a former cluster out of `store`.
+
+    It compares the files with the records as soon as the node has a quorum, and then periodically.
+    """
 
     def __init__(self, context: NodeContext, store: MessageStore, unacknowledged: Unacknowledged) -> None:
         super().__init__("former-mail")
@@ -151,7 +157,10 @@ class FormerMail(Background):
                         yield ident
 
     def _may_be_late_retry(self, ident: str, inheritance: _Inheritance) -> bool:
-        """Return whether the former cluster wrote this file after the newest inherited message, despite an older id."""
+        """Return whether a file may be a mail server's retry that the former cluster held.
+
+        Such a file has an older id than the newest inherited message, but was written after that message.
+        """
         if ident >= inheritance.newest:
             return False
         try:
@@ -174,7 +183,8 @@ class FormerMail(Background):
             raise Unavailable("this node is no member yet", subject=node.name)
         founded_at = min(joined.values())
         newest = query(partial(_read_newest_before, id_at(founded_at)))
-        # Cluster time may be held back at the time of an old backup, while the former cluster's followed the clocks.
+        # Cluster time may still be held back at the date of an old backup, while the former cluster's time kept up with
+        # the wall clock.
         founded_at += unconfirmed_ms(now, time.time() * 1000)
         changed_at = joined[node.id] + unconfirmed_ms(joined[node.id], self._started_at)
         found = _Inheritance(node.facts["cluster_id"], newest, founded_at, changed_at if noted else 0)

@@ -1,10 +1,10 @@
 """In-memory set of the cluster's record ids, from which a host learns which records were added and removed.
 
 The tables keep no change list, and no ordering reveals what is new: messages have different lifetimes, and an id can be
-days older than its capture. Only a full comparison of all ids finds every change. One follows each change, but full
-comparisons are throttled to a small share of the time. So that a large quarantine need not wait for them, the likely
-places are checked first: the newest and the oldest ids, the next expiries, and the latest audit trail entries. If the
-record count then shows that a change was missed, the full comparison runs sooner.
+days older than its capture. Only a full comparison of all ids finds every change. Each change triggers such a
+comparison, but they are throttled to a small share of the time. So that a large quarantine need not wait for them, a
+quick check first covers the places where changes are likely: the newest and the oldest ids, the next expiries, and the
+latest audit trail entries. If the record count then shows that a change was missed, the full comparison runs sooner.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ OnChange = Callable[[Sequence[str], Sequence[str]], None]
 
 
 class _Glance(NamedTuple):
-    """Result of one read of the places where changes are likely."""
+    """Result of a quick check, which reads only the places in the tables where changes are likely."""
 
     recorded: set[str]
     unrecorded: set[str]
@@ -53,7 +53,7 @@ class RecordIds:
     """
 
     def __init__(self, host: Host, on_change: OnChange, rest: Callable[[], None]) -> None:
-        """`rest` is called between reads, and may raise to abort the work."""
+        """Start with no known ids. `rest` is called between reads to throttle the work, and may raise to abort it."""
         self.ids = IdSet()
         self._host = host
         self._on_change = on_change
@@ -70,7 +70,7 @@ class RecordIds:
         self._has_changed = True
 
     def follow(self) -> None:
-        """Report the changes since the last call. Raises `Unavailable`."""
+        """Pass the records that were added or removed since the last call to `on_change`. Raises `Unavailable`."""
         # A second pass finds what changed during the first one.
         is_complete = self._look_at_likely_places() or self._look_at_likely_places()
         rest = rest_after(self._comparison_seconds, _COMPARISON_SHARE if is_complete else _URGENT_SHARE)
@@ -90,7 +90,10 @@ class RecordIds:
         self._comparison_seconds = 2 * (time.thread_time() - begin)  # The tick thread does about as much.
 
     def _look_at_likely_places(self) -> bool:
-        """Report the changes in the likely places, and return True if the record count is then as expected."""
+        """Check the places in the tables where changes are likely, and report the changes found there.
+
+        Return True if the number of known ids then matches the number of records.
+        """
         newest = next(self.ids.batches(_LIKELY_IDS), [])
         self._compare_after(newest[-1] if len(newest) == _LIKELY_IDS else "")
         likely = {*self._expiring, *self.ids.after("", _LIKELY_IDS)}

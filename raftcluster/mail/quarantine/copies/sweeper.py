@@ -38,10 +38,13 @@ _NO_MESSAGE: Final = b"\xff" * ID_BYTES
 
 
 class Sweeper:
-    """Deletes files from the `store`. Single-threaded, except that any thread may call `capturing`."""
+    """Deletes the message files that have no record from `store`.
+
+    Single-threaded, except that any thread may call `capturing`.
+    """
 
     def __init__(self, host: Host, store: MessageStore, rest: Callable[[], None]) -> None:
-        """`rest` is called between reads, and may raise to abort the work."""
+        """Create a sweeper. `rest` is called between reads to throttle the work, and may raise to abort it."""
         self._host = host
         self._store = store
         self._rest = rest
@@ -56,7 +59,10 @@ class Sweeper:
 
     @contextmanager
     def capturing(self, ident: str) -> Iterator[None]:
-        """Keep a message's file while the `with` block writes and captures it, and for an hour if that fails."""
+        """Protect a message's file from deletion while the `with` block writes and captures it.
+
+        If the block raises, the file stays protected for an hour.
+        """
         with self._lock:
             self._under_way[ident] += 1
         doubt = QUARANTINE_ORPHAN_SECONDS
@@ -110,7 +116,10 @@ class Sweeper:
         return has_deleted
 
     def delete_orphans(self, unrecorded: IdSet) -> None:
-        """Given all files without a record, delete those whose grace period is over. Raises like `delete_gone`."""
+        """Delete the files that have had no record for the whole grace period.
+
+        `unrecorded` must list all files without a record. Raises the same errors as `delete_gone`.
+        """
         now = time.monotonic()
         with self._lock:
             self._settled_at = {ident: at for ident, at in self._settled_at.items() if at > now}

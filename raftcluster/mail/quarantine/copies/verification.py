@@ -38,7 +38,11 @@ class ReportWithMail(VerificationReport):
 def with_held_mail(
     steps: Iterator[str | VerificationReport], census: Census, seconds: float
 ) -> Iterator[str | VerificationReport]:
-    """Yield the `steps` that verify the tables, then check the held mail in the remaining time, and report both."""
+    """Extend the verification of the tables with a check of the held mail.
+
+    Passes on the `steps` of the table verification, checks the mail in what is left of `seconds`, and yields a combined
+    report.
+    """
     end = time.monotonic() + seconds
     for step in steps:
         if isinstance(step, VerificationReport) and any(each.table == _TABLE and each.rows for each in step.tables):

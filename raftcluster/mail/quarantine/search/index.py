@@ -113,7 +113,7 @@ class SearchIndex(Background):
                 file.close()
 
     def catch_up(self) -> bool:
-        """Catch up with the cluster, and return whether the index is now complete."""
+        """Update the index with the latest changes, and return whether it now has an entry for every record."""
         file = self._file
         if file is None or not self._is_surveyed or not self._changing.acquire(timeout=_WAIT_SECONDS):
             return False
@@ -146,7 +146,10 @@ class SearchIndex(Background):
         return set()
 
     def keep_up(self) -> None:
-        """Do one round of the thread's work. Raises `Unavailable` if the node does not answer."""
+        """Open the index file if necessary, and run one round of updates.
+
+        Raises `Unavailable` if the node does not answer.
+        """
         with self._dropping_on_fault(self._file):
             self._file = self._file or IndexFile(self._folder)
         file = self._file
@@ -182,7 +185,10 @@ class SearchIndex(Background):
             stop = start
 
     def _follow(self, file: IndexFile) -> bool:
-        """Apply the changes from the places where they are likely, and return whether the index is complete."""
+        """Update the index from the newest ids, the oldest ids and the audit trail, where changes are likely.
+
+        Return whether the index now has an entry for every record.
+        """
         with self._changing:
             changes = self._host.query(NAME, partial(_read_changes, self._last_act))
             file.change(changes.discarded)

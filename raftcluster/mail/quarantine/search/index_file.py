@@ -41,7 +41,7 @@ _CONDITIONS: Final = {
 
 
 class IndexEntry(NamedTuple):
-    """The index entry of one message. The text fields are folded, with one spelling per line."""
+    """The index entry of one message. The text fields are normalized by `to_lines`, with one spelling per line."""
 
     id: bytes
     captured: int
@@ -56,7 +56,7 @@ class IndexEntry(NamedTuple):
 
 
 def to_lines(texts: Iterable[str]) -> bytes:
-    """Encode strings for an `IndexEntry`: folded, one per line, both with and without accents."""
+    """Encode strings for an `IndexEntry`: case-folded, one per line, both with and without accents."""
     lines = (line for text in texts for line in (fold(text), fold_name(text)))
     return "\n".join(dict.fromkeys(lines)).encode()
 

@@ -54,7 +54,7 @@ class MessageState(NamedTuple):
 
 
 class SearchStep(NamedTuple):
-    """The messages in a range of ids that may match a search."""
+    """One step of a search: the candidate messages within a range of ids."""
 
     ids: list[bytes]
     """The candidates' ids, in descending order."""
