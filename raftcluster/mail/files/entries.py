@@ -122,7 +122,7 @@ def find_doubts(name: str, text: str) -> Iterator[Doubt]:
         return
     for entry in read_entries(text):
         if ending == "table":
-            yield from _doubt_key_and_value(entry)
+            yield from _key_and_value_doubts(entry)
         head = entry.lines[0]
         for before, line in zip(entry.lines, entry.lines[1:], strict=False):
             if not before.text.endswith(",") and _looks_like_entry(ending, line.text, head.text):
@@ -135,7 +135,7 @@ def _is_same_value(one: str, other: str) -> bool:
     return one.split() == other.split() or (one.upper() == other.upper() and bool(_ACTION.fullmatch(one.upper())))
 
 
-def _doubt_key_and_value(entry: TableEntry) -> Iterator[Doubt]:
+def _key_and_value_doubts(entry: TableEntry) -> Iterator[Doubt]:
     key, value = entry.split()
     line = entry.lines[0]
     if not _PLAIN_KEY.fullmatch(key) and (found := _USELESS_KEY.search(key)):

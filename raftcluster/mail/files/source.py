@@ -119,10 +119,12 @@ def _without_replacement(line: str, *, is_literal: bool) -> str:
     if not is_literal or found is None or "\\Q" in found[0]:
         return line
     escaped = _escape(_REPLACEMENT)
-    pattern = re.sub(r"\\.|\ufffd", lambda sign: escaped if _REPLACEMENT in sign[0] else sign[0], found[0])
+    pattern = re.sub(
+        r"\\.|\ufffd", lambda character: escaped if _REPLACEMENT in character[0] else character[0], found[0]
+    )
     return pattern + line[found.end() :].replace(_REPLACEMENT, "?")
 
 
-def _escape(sign: str) -> str:
+def _escape(character: str) -> str:
     """Return the bytes of a character as PCRE escapes."""
-    return "".join(f"\\x{byte:02X}" for byte in sign.encode(errors="surrogateescape"))
+    return "".join(f"\\x{byte:02X}" for byte in character.encode(errors="surrogateescape"))

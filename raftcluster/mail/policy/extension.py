@@ -61,7 +61,7 @@ class PolicyExtension(Extension):
         greylist.preload()
         wait_for_quorum()
         server = PolicyServer(
-            greylist, self.settings.address, deadline=self.settings.deadline, connections=_most_connections()
+            greylist, self.settings.address, deadline=self.settings.deadline, connections=_max_connections()
         )
         server.start()
         with closing(server):
@@ -95,7 +95,7 @@ class PolicyExtension(Extension):
         )
 
 
-def _most_connections() -> int:
+def _max_connections() -> int:
     """Return the maximum number of Postfix connections that the limit on open files allows."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     connections = min(limits.POLICY_CONNECTIONS, max(files - RESERVED_FILES, files // 2))

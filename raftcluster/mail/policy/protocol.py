@@ -105,13 +105,13 @@ class Parser:
                 del buffer[:start]
                 self._scanned = 0
                 return self._finish()
-            self._take(line)
+            self._parse_line(line)
         del buffer[:start]
         self._scanned = len(buffer)
         self._bound(0 if buffer == b"\r" else self._scanned)
         return None
 
-    def _take(self, line: bytes) -> None:
+    def _parse_line(self, line: bytes) -> None:
         self._bound(len(line))
         self._bytes += len(line) + 1
         self._lines += 1

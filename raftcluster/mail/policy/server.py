@@ -138,9 +138,9 @@ class PolicyServer:
             )
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
         # Seconds after which a batch is overdue.
-        self._patience = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
+        self._batch_timeout = deadline - min(BRIEF_READ_SECONDS, deadline * RESERVE_SHARE)
         self._intake = CheckIntake.of(greylist)
-        self._admission: CheckAdmission[_Batch] = CheckAdmission(self._patience / 2)
+        self._admission: CheckAdmission[_Batch] = CheckAdmission(self._batch_timeout / 2)
         self._address = parse_listen(listen)
         self._limit, self._idle_seconds, self._request_seconds = connections, idle_seconds, request_seconds
         self._connections: Collection[PolicyConnection] = ()
@@ -262,14 +262,14 @@ class PolicyServer:
                     self._sweep()
                     next_sweep = now + min(1.0, self._request_seconds / 4)
                 self._step(next_sweep)
-            self._shut()
+            self._shut_down()
 
     def _step(self, until: float) -> None:
         """Run one turn of the loop: wait for events, at most until `until`, then submit requests and send answers."""
         poller, answers = self._poller, self._answers
         self._is_asleep = True  # Set before checking the queue, so that a later verdict wakes the thread.
         if self._batches:
-            until = min(until, next(iter(self._batches)).asked_at + self._patience)
+            until = min(until, next(iter(self._batches)).asked_at + self._batch_timeout)
         readable = poller.wait(0.0 if answers or self._checks else max(0.0, until - time.monotonic()))
         self._is_asleep = False
         if readable:
@@ -295,7 +295,7 @@ class PolicyServer:
             poller.flush()
 
     def _answer_overdue(self, now: float) -> None:
-        for batch in list(takewhile(lambda each: now >= each.asked_at + self._patience, self._batches)):
+        for batch in list(takewhile(lambda each: now >= each.asked_at + self._batch_timeout, self._batches)):
             self._admission.note_overdue(batch, now)
             self._answer(now, batch, list(batch.waiting), [None] * len(batch.waiting))
 
@@ -312,7 +312,7 @@ class PolicyServer:
         if is_outgoing(request):
             self._greylist.correspondents.submit(request.get("sender", ""), request.get("recipient", ""))
         elif not self._has_seen_rcpt:
-            self._note_state(request.get("protocol_state", ""))
+            self._record_state(request.get("protocol_state", ""))
         return NO_OPINION
 
     def _submit_queued(self, checks: dict[PolicyConnection, Mail]) -> None:
@@ -353,7 +353,7 @@ class PolicyServer:
 
     def _submit(self, batch: _Batch) -> None:
         checks = batch.checks
-        end = batch.asked_at + self._patience * GREYLIST_SHARE
+        end = batch.asked_at + self._batch_timeout * GREYLIST_SHARE
         try:
             # The server enforces the deadline and logs the answers itself, since they may differ from the verdicts.
             self._intake.submit(partial(self._post, batch), [*checks.values()], end)
@@ -375,7 +375,7 @@ class PolicyServer:
         self._counts[kind] += 1
         self._problems.warning(f"policy client: {message}", kind)
 
-    def _note_state(self, state: str) -> None:
+    def _record_state(self, state: str) -> None:
         self._has_seen_rcpt = state == RCPT
         if state in OTHER_STATES and not self._other_state:
             self._other_state = state
@@ -450,7 +450,7 @@ class PolicyServer:
         self._poller.close_silent(now)
         self._poller.resume_accepting()
 
-    def _shut(self) -> None:
+    def _shut_down(self) -> None:
         if self._file is not None:
             self._file.close()
         self._poller.stop_listening()

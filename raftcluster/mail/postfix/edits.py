@@ -100,10 +100,10 @@ class Edits:
             self._add_postconf("-P", f"{setting}={text}")
             self._changed[setting] = text
         else:
-            stand_in = _stand_in(setting)
+            helper = _helper_parameter(setting)
             # After an earlier edit, the text already refers to the stand-in, and a parameter must not refer to itself.
-            self.set(stand_in, text.replace(f"${stand_in}", self.written(stand_in)))
-            self.set(setting, f"${stand_in}")
+            self.set(helper, text.replace(f"${helper}", self.written(helper)))
+            self.set(setting, f"${helper}")
 
     def override(self, service: MasterService, name: str, text: str) -> None:
         """Set a parameter for one service."""
@@ -162,7 +162,7 @@ class Edits:
         self.lines.append(command)
 
 
-def _stand_in(setting: str) -> str:
+def _helper_parameter(setting: str) -> str:
     """Return the name of the main.cf parameter that holds the text of a service's override."""
     service, _, name = setting.rsplit("/", 2)
     return re.sub(r"\W+", "_", f"raftcluster_{service}_{name}")

@@ -103,8 +103,8 @@ class _Examiner:
         if use.files is not None:
             names = sorted({file_use.name for file_use in find_uses(configuration, Path(use.files))})
             self._seen.append(f"Of the files in {use.files}, Postfix names {', '.join(names) or 'none'}.")
-        self._look_at_tables()
-        self._look_for_mistyped_names()
+        self._check_access_tables()
+        self._check_parameter_names()
         for directory in other_instances(configuration):
             self._unjudged.append(f"The instance in {directory} needs a check of its own.")
         if self._greet_ports():
@@ -194,7 +194,7 @@ class _Examiner:
                 for restriction in relaying.reachable(restrictions(configuration, server, list_name)):
                     yield server, restriction
 
-    def _look_at_tables(self) -> None:
+    def _check_access_tables(self) -> None:
         """Report the access tables whose files are missing, and record those that cannot be read."""
         setting_by_table = {}
         for _, restriction in self._restrictions_in_force():
@@ -212,7 +212,7 @@ class _Examiner:
             elif read_entries(table) is None:
                 self._unjudged.append(f"The table {table} was not read. It may exempt mail, or send it to a filter.")
 
-    def _look_for_mistyped_names(self) -> None:
+    def _check_parameter_names(self) -> None:
         """Report the names that `postconf` calls unused or undefined, if they closely resemble other parameters."""
         known_names = list(self._configuration.parameters)
         for name in self._configuration.unused:
@@ -242,10 +242,10 @@ class _Examiner:
             self._unjudged.append("Postfix does not run, so its ports and policy services were not tried.")
             return False
         for port, answer in zip(ports, answers, strict=True):
-            self._judge_answer(port, answer)
+            self._check_greeting(port, answer)
         return True
 
-    def _judge_answer(self, port: MasterService, answer: tuple[int, str] | OSError) -> None:
+    def _check_greeting(self, port: MasterService, answer: tuple[int, str] | OSError) -> None:
         """Report a port that does not answer. An SMTP rejection is an error only on the port for released mail."""
         if isinstance(answer, ConnectionRefusedError):
             self._add_finding("error", port.key, "Postfix does not listen at this port.", "Run `postfix reload`.")
@@ -288,11 +288,11 @@ class _Examiner:
 
     def _greet_policy_services(self) -> None:
         """Probe each policy service that mail can reach, only once if several servers share the same policy check."""
-        server_by_question = {}
+        server_by_check = {}
         for server, restriction in self._restrictions_in_force():
             if restriction.name == policy_services.ASK:
-                server_by_question[restriction] = server
-        for question, server in server_by_question.items():
+                server_by_check[restriction] = server
+        for question, server in server_by_check.items():
             self._greet_policy_service(server, question)
 
     def _greet_policy_service(self, server: MasterService, question: Restriction) -> None:

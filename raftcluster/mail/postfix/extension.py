@@ -143,12 +143,12 @@ class Watcher(Background):
                 self.failure = ""
                 self._failures = 0
             except Refusal as error:
-                self._note_failure(error.message)
+                self._record_failure(error.message)
             self._checked = state
             self._next_check = time.monotonic() + CHECK_INTERVAL
         return POLL_INTERVAL
 
-    def _note_failure(self, cause: str) -> None:
+    def _record_failure(self, cause: str) -> None:
         """Count a check that could not run. The last result stays, since the failure says nothing about mail."""
         log.debug("Postfix was not checked: %s", cause)
         self._failures += 1

@@ -44,7 +44,7 @@ def _check_server(
         problem = f"Postfix asks {address(question.argument)}, which seems to be another greylister."
         yield _warning(question.setting, problem, f"{MOVE_IN.capitalize()}.")
     if is_entrance and not ways and not other_greylisters:
-        yield _why_not_asked(configuration, server, policy)
+        yield _why_not_queried(configuration, server, policy)
 
     for *before, last in ways:
         if last.name == ASK:  # Otherwise a table chooses which mail is greylisted, and that is not judged.
@@ -57,10 +57,10 @@ def _check_server(
             if restriction.name != ASK:
                 continue
             if policy_services.is_server(configuration, address(restriction.argument), policy):
-                yield from _check_question(configuration, server, restriction)
+                yield from _check_connection_settings(configuration, server, restriction)
 
 
-def _why_not_asked(configuration: Configuration, entrance: MasterService, policy: str) -> Finding:
+def _why_not_queried(configuration: Configuration, entrance: MasterService, policy: str) -> Finding:
     """Return the finding that explains why incoming mail at this SMTP server never reaches the policy server."""
     # The entrance may have a policy check in a place where it has no effect.
     for list_name in reversed(LISTS):
@@ -109,7 +109,9 @@ def _check_own_mail(
         yield _warning(question.setting, problem, f"Take `{question}` out. {RUN_LINES}")
 
 
-def _check_question(configuration: Configuration, server: MasterService, question: Restriction) -> Iterator[Finding]:
+def _check_connection_settings(
+    configuration: Configuration, server: MasterService, question: Restriction
+) -> Iterator[Finding]:
     """Yield a finding if smtpd cannot reach the policy server, or defers all mail while it gets no answer."""
     asked = address(question.argument)
     action = policy_services.default_action(configuration, server, question)

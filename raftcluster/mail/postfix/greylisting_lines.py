@@ -79,7 +79,7 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
     for entrance in paths.required_entrances(configuration):
         if any(policy_services.ways_to_greylist(configuration, entrance, policy)):
             continue
-        _check_understood(configuration, entrance, policy)
+        _check_preconditions(configuration, entrance, policy)
         place = _find_place(edits, configuration, entrance, question)
         entrances_by_place.setdefault(place, []).append(entrance)
         for address in policy_services.other_services(configuration, entrance, policy):
@@ -87,10 +87,10 @@ def add_lines(edits: Edits, configuration: Configuration, policy: str, restricti
 
     edits.explain("Greylisting: ask the policy server about each recipient of mail from other sites.")
     for place, entrances in entrances_by_place.items():
-        _insert_question(edits, configuration, place, entrances, question)
+        _insert_policy_check(edits, configuration, place, entrances, question)
 
 
-def _insert_question(
+def _insert_policy_check(
     edits: Edits, configuration: Configuration, place: _Place, entrances: Sequence[MasterService], question: str
 ) -> None:
     """Insert the policy check and its guards so that they apply to these entrances, and to no other SMTP server."""
@@ -116,7 +116,7 @@ def _insert_question(
         edits.override(server, VARIABLE, "")
 
 
-def _check_understood(configuration: Configuration, entrance: MasterService, policy: str) -> None:
+def _check_preconditions(configuration: Configuration, entrance: MasterService, policy: str) -> None:
     """Raise `Refusal` if the administrator has to correct something before a policy check can work at this entrance."""
     # With a typo, the intent of the lists is unknown.
     mistake = next(mistakes(configuration, entrance), None)

@@ -70,7 +70,7 @@ def entrances(configuration: Configuration) -> list[MasterService]:
     if usual_entrances:
         return usual_entrances
 
-    others = [server for server in public_servers if not is_for_submission(server) and not _takes_mail_back(server)]
+    others = [server for server in public_servers if not is_for_submission(server) and not _is_reinjection_port(server)]
     if others:
         return others
     # As a last resort, port 25 counts even on a loopback address.
@@ -116,7 +116,7 @@ def _return_ports(configuration: Configuration, release: Endpoint) -> list[Maste
     for server in services_running(configuration, "smtpd"):
         if server in with_other_use or is_for_submission(server):
             continue
-        is_internal = _takes_mail_back(server) or to_endpoint(server.name).is_loopback
+        is_internal = _is_reinjection_port(server) or to_endpoint(server.name).is_loopback
         # A port with a filter of its own lies between two filters of a chain.
         if is_internal and not content_filter(configuration, server):
             ports.append(server)
@@ -212,6 +212,6 @@ def _is_enabled(configuration: Configuration, service: MasterService) -> bool:
     return True
 
 
-def _takes_mail_back(service: MasterService) -> bool:
+def _is_reinjection_port(service: MasterService) -> bool:
     """Return True if the service disables a filter, as a reinjection port must do to avoid a loop."""
     return any(service.overrides.get(name) == "" for name in ("content_filter", "smtpd_proxy_filter"))

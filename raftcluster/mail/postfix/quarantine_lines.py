@@ -220,7 +220,7 @@ def _withdraw_rule(edits: Edits, cleanup: MasterService | None) -> None:
             edits.override(cleanup, name, "")
 
 
-def _check_no_rival_rule(configuration: Configuration, cleanup: MasterService | None, parameter: str) -> None:
+def _check_no_conflicting_rule(configuration: Configuration, cleanup: MasterService | None, parameter: str) -> None:
     """Raise `Refusal` if the site already has a rule that decides the fate of marked mail.
 
     Postfix applies only the first rule that matches a header.
@@ -269,7 +269,7 @@ def _apply_rule(
         return
 
     former_cleanup = paths.cleanup(configuration, service)
-    _check_no_rival_rule(configuration, former_cleanup, parameter)
+    _check_no_conflicting_rule(configuration, former_cleanup, parameter)
 
     def setting_of(name: str) -> str:
         """Return the setting from which `cleanup` gets a parameter. It has copies of the former service's overrides."""

@@ -81,7 +81,7 @@ def header_end(message: bytes) -> int:
 
 def _text(value: bytes, body_label: str) -> str:
     """Decode a field. Raw bytes that are not UTF-8 are assumed to be in the body's character set."""
-    text = _strictly(value, "utf_8", _codec(body_label)) if not value.isascii() else value.decode()
+    text = _decode_strict(value, "utf_8", _codec(body_label)) if not value.isascii() else value.decode()
     if text is None:
         text = value.decode(_WESTERN, "replace")
     text = _WORDS.sub(lambda words: "".join(_decoded(words[0])), text)
@@ -92,7 +92,7 @@ def _decoded(words: str) -> Iterator[str]:
     """Decode adjacent encoded words. Those in one character set are joined first, as a character may span two."""
     for codec, run in groupby(_WORD.finditer(words), key=lambda word: _codec(word[1])):
         data = b"".join(_bytes(word[2], word[3]) for word in run)
-        text = _strictly(data, codec or "utf_8")
+        text = _decode_strict(data, codec or "utf_8")
         if text is None:
             text = data.decode(codec or _WESTERN, "replace")
         yield text
@@ -105,7 +105,7 @@ def _bytes(encoding: str, text: str) -> bytes:
     return binascii.a2b_base64((digits[:-1] if len(digits) % 4 == 1 else digits) + "==")
 
 
-def _strictly(data: bytes, *candidates: str | None) -> str | None:
+def _decode_strict(data: bytes, *candidates: str | None) -> str | None:
     """Decode `data` with the first of the codecs in which it is valid, or return None."""
     for codec in filter(None, candidates):
         with suppress(UnicodeError):

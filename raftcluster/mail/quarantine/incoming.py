@@ -48,7 +48,7 @@ class DataDecoder:
         self.rest: bytes | None = None
         """The bytes that the client sent after the message. None until the message has ended."""
         self._undecided = _CRLF  # Start with the command's line end, so the first line is no special case.
-        self._has_begun = False
+        self._has_started = False
 
     def decode(self, block: bytes) -> bytes:
         """Return the next part of the message. Up to four ambiguous bytes are held back until the next block."""
@@ -60,8 +60,8 @@ class DataDecoder:
             decided = len(data) - max(length for length in range(len(_END)) if data.endswith(_END[:length]))
         self._undecided = data[decided:]
         part = _without_bare_line_ends(data[:decided].replace(b"\r\n.", _CRLF))
-        if part and not self._has_begun:
-            self._has_begun = True
+        if part and not self._has_started:
+            self._has_started = True
             return part.removeprefix(_CRLF)
         return part
 

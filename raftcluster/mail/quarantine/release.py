@@ -124,11 +124,11 @@ class Releaser:
         end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # No other node can claim it before this time.
         token = self._claim(command, deadline)
         try:
-            said = deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
+            reply = deliver(message.envelope, recipient, body, lambda: end - _boot_seconds())
         except DeliveryFailed as error:
             self._finish([ident, number, token, False, cut(error.message), author, self._host.name], end)
             raise
-        if not self._finish([ident, number, token, True, cut(said), author, self._host.name], end):
+        if not self._finish([ident, number, token, True, cut(reply), author, self._host.name], end):
             log.warning("message %s, recipient %d: delivered here, and by another claim as well", ident.hex(), number)
         expected = last._replace(
             state="delivered",
@@ -138,7 +138,7 @@ class Releaser:
             until=0,
             claims=last.claims + 1,
             deliveries=last.deliveries + 1,
-            detail=cut(said),
+            detail=cut(reply),
         )
         return recipient_state(recipient, self._read_after_delivery(ident, fallback=expected))
 

@@ -72,7 +72,7 @@ class StoreRoom(Background):
         self._evicting = threading.Lock()
         self._limits_of_others = limits_of_others
         # Why the last eviction could not free space on this host, and what to do about it.
-        self._obstacle = ""
+        self._eviction_blocker = ""
         # Why the store refused the last new message.
         self._refusal = ""
         self._refused_at_size = 0
@@ -111,7 +111,7 @@ class StoreRoom(Background):
         usage = f"the quarantine uses {store.size} of {store.limit} bytes"
         if not self._is_evicting():
             return f"{usage}: {SIZE_REMEDY}"
-        return f"{usage}, and {self._obstacle}" if self._obstacle else ""
+        return f"{usage}, and {self._eviction_blocker}" if self._eviction_blocker else ""
 
     def make_room(self, needed: int, deadline: float) -> None:
         """Evict the oldest messages, if the settings allow it, until `needed` more bytes fit with some headroom.
@@ -120,12 +120,12 @@ class StoreRoom(Background):
         """
         store = self._store
         if needed > store.limit or store.size + needed <= EVICTION_BEGINS * store.limit or not self._is_evicting():
-            self._obstacle = ""
+            self._eviction_blocker = ""
             return
         with self._evicting:
             if larger := [(limit, name) for name, limit in self._limits_of_others().items() if limit > store.limit]:
                 limit, name = max(larger)
-                self._obstacle = (
+                self._eviction_blocker = (
                     f"it evicts nothing, because {name} has room for {limit}: give all hosts the same --quarantine-size"
                 )
                 return
@@ -139,7 +139,7 @@ class StoreRoom(Background):
         chosen = self._choose(oldest, excess)
         # A host that is too small for the cluster's mail lacks the oldest messages. It must not evict them from all
         # hosts.
-        self._obstacle = _LACKS_OLDEST if oldest and not chosen else ""
+        self._eviction_blocker = _LACKS_OLDEST if oldest and not chosen else ""
         if not chosen:
             return False
         began = time.time()

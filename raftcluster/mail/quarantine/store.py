@@ -28,7 +28,7 @@ SIZE_REMEDY: Final = f"{EVICT_REMEDY}; or else discard messages, or raise --quar
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 _PROBE: Final = ".probe.new"
 """Name of the probe file. It looks like an unfinished file, so that the next start deletes it after a crash."""
-_NAMES_AT_ONCE: Final = 5_000
+_NAMES_PER_STEP: Final = 5_000
 """Number of directory entries read in one step."""
 
 
@@ -48,8 +48,8 @@ class MessageStore:
         # Guards `_files`. A separate lock, so that readers never wait for a disk write.
         self._files_lock = threading.Lock()
         self._files = FileSizes()
-        self._unread: Iterator[os.DirEntry[str]] | None = None
-        self._is_read = False
+        self._unlisted: Iterator[os.DirEntry[str]] | None = None
+        self._is_listed = False
         with refusals(folder):
             folder.mkdir(mode=0o700, exist_ok=True)
             sync_directory(folder.parent)
@@ -62,37 +62,37 @@ class MessageStore:
 
     def read_more(self) -> bool:
         """List the next part of the folder, and return True if more is left. Raises storage errors."""
-        if self._is_read:
+        if self._is_listed:
             return False
         with self._files_lock, refusals(self.folder):
-            if not self._is_read:
-                self._read_step()
-            return not self._is_read
+            if not self._is_listed:
+                self._list_step()
+            return not self._is_listed
 
     def __contains__(self, ident: str) -> bool:
         return self.has_noted(ident) and exists(self.folder / ident)
 
     def has_noted(self, ident: str) -> bool:
         """Return whether the in-memory index has a message. A file that was deleted by hand may still count."""
-        self._read_all()
+        self._finish_listing()
         with self._files_lock:
             return self._files.get(ident) is not None
 
     def ids(self) -> list[str]:
         """Return the ids of all messages, oldest first. A million ids take more than 100 MB."""
-        self._read_all()
+        self._finish_listing()
         with self._files_lock:
             return sorted(ident for group in range(GROUPS) for ident in self._files.ids(group))
 
     def find(self, fingerprint: str) -> str | None:
         """Return the id that ends with `fingerprint`, or None."""
-        self._read_all()
+        self._finish_listing()
         with self._files_lock:
             return self._files.find(fingerprint)
 
     def checksums(self) -> bytes:
         """Return a checksum of the ids in each group, which another member can compare with its own."""
-        self._read_all()
+        self._finish_listing()
         with self._files_lock:
             return self._files.checksums()
 
@@ -113,16 +113,16 @@ class MessageStore:
     def put(self, ident: str, message: bytes | bytearray) -> None:
         """Write a message durably. Raises `QuarantineFull` and storage errors."""
         path = self._path(ident)
-        self._read_all()
+        self._finish_listing()
         with self._writing, refusals(path):
             self.check_room(len(message) - (self._files.get(ident) or 0))
             replace_file(path, message)
-            self._note(ident, len(message))
+            self._update_index(ident, len(message))
 
     def probe(self) -> None:
         """Test the disk: write a file as `put` does, and delete it. Raises storage errors."""
         path = self.folder / _PROBE
-        self._read_all()
+        self._finish_listing()
         with self._writing, refusals(path):
             replace_file(path, b"probe\n")
             path.unlink()
@@ -142,23 +142,23 @@ class MessageStore:
         A newer file comes from a retried capture, whose record may still be committed.
         """
         path = self._path(ident)
-        self._read_all()
+        self._finish_listing()
         with self._writing, refusals(path):
             with suppress(FileNotFoundError):
                 if path.stat().st_mtime >= written_before:
                     return
                 path.unlink()
-            self._note(ident, None)
+            self._update_index(ident, None)
 
     def walk(self) -> Generator[list[str], None, None]:
         """Yield the ids of all files in the folder, in batches, and pick up files that were added or deleted by hand.
 
         Raises storage errors.
         """
-        self._read_all()
+        self._finish_listing()
         seen = [0] * GROUPS
         with refusals(self.folder), os.scandir(self.folder) as entries:
-            while names := [each.name for each in islice(entries, _NAMES_AT_ONCE)]:
+            while names := [each.name for each in islice(entries, _NAMES_PER_STEP)]:
                 ids = list(filter(_ID.fullmatch, names))
                 for ident in ids:
                     seen[group_of(ident)] += 1
@@ -174,22 +174,22 @@ class MessageStore:
     def look_at(self, ident: str) -> None:
         """Refresh the in-memory entry of a message, whose file may have been added or deleted by hand."""
         path = self._path(ident)
-        self._read_all()
+        self._finish_listing()
         with self._writing, refusals(path):
             try:
-                self._note(ident, path.stat().st_size)
+                self._update_index(ident, path.stat().st_size)
             except FileNotFoundError:
-                self._note(ident, None)
+                self._update_index(ident, None)
 
-    def _read_all(self) -> None:
+    def _finish_listing(self) -> None:
         while self.read_more():
             pass
 
-    def _read_step(self) -> None:
+    def _list_step(self) -> None:
         try:
-            if self._unread is None:
-                self._unread = _entries(self.folder)
-            entries = list(islice(self._unread, _NAMES_AT_ONCE))
+            if self._unlisted is None:
+                self._unlisted = _entries(self.folder)
+            entries = list(islice(self._unlisted, _NAMES_PER_STEP))
             for entry in entries:
                 with suppress(FileNotFoundError):
                     if _ID.fullmatch(entry.name):
@@ -198,11 +198,11 @@ class MessageStore:
                         Path(entry).unlink()
         except OSError:
             self._files = FileSizes()  # The next step starts over.
-            self._unread = None
+            self._unlisted = None
             raise
-        self._is_read = len(entries) < _NAMES_AT_ONCE
+        self._is_listed = len(entries) < _NAMES_PER_STEP
 
-    def _note(self, ident: str, size: int | None) -> None:
+    def _update_index(self, ident: str, size: int | None) -> None:
         with self._files_lock:
             self._files.remove(ident)
             if size is not None:

@@ -27,7 +27,7 @@ class FilterVerdict(NamedTuple):
     """True if any field flags the message as malware."""
 
 
-class _Sign(NamedTuple):
+class _Indicator(NamedTuple):
     """A header field that flags a message. Both patterns ignore case."""
 
     name: bytes
@@ -42,44 +42,48 @@ _SYMBOL: Final = (
 )
 """Matches a virus scanner's finding among the symbols of rspamd, SpamAssassin or amavis, but not `CLAM_VIRUS_FAIL`."""
 
-_SIGNS: Final = (
-    _Sign(rb"X-Virus-Status", rb"^(?:infected|yes|virus)", is_malware=True),  # ClamAV's milter, and clamassassin
-    _Sign(rb"X-Amavis-Alert", rb"^infected", is_malware=True),
+_INDICATORS: Final = (
+    _Indicator(rb"X-Virus-Status", rb"^(?:infected|yes|virus)", is_malware=True),  # ClamAV's milter, and clamassassin
+    _Indicator(rb"X-Amavis-Alert", rb"^infected", is_malware=True),
     # rspamd writes the name of the virus, or else words of the site's choice.
-    _Sign(rb"X-Virus", rb"^(?!(?:clean|no|none|ok|false|unknown|failed)(?![\w.-]))\S", is_malware=True),
-    _Sign(rb"X-Spam-Virus|X-Virus-Flag|X-Virus-Found|X-Virus-Infected", rb"^(?:yes|true)", is_malware=True),
-    _Sign(rb"X-[\w-]{0,60}MailScanner", rb"^found to be infected", is_malware=True),
-    _Sign(rb"X-Spamd-Result|X-Spam-Status|X-Rspamd-Report", _SYMBOL, is_malware=True),
-    _Sign(rb"X-Amavis-Alert", rb"^banned"),
-    _Sign(rb"X-Spam-Status", rb"^yes"),  # SpamAssassin, amavis and rspamd
-    _Sign(rb"X-Spamd-Result", rb"^\w+: true"),
-    _Sign(rb"X-Rspamd-Action", rb"^(?:add header|rewrite subject|reject|quarantine)"),
-    _Sign(rb"X-Spam|X-Spam-Flag", rb"^(?:yes|true)"),
-    _Sign(rb"X-Bogosity|X-DSPAM-Result", rb"^(?:spam|yes)"),
-    _Sign(rb"X-Amavis-Alert", rb"^bad header"),
-    _Sign(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"\d"),  # The site may hold mail by its score alone.
+    _Indicator(rb"X-Virus", rb"^(?!(?:clean|no|none|ok|false|unknown|failed)(?![\w.-]))\S", is_malware=True),
+    _Indicator(rb"X-Spam-Virus|X-Virus-Flag|X-Virus-Found|X-Virus-Infected", rb"^(?:yes|true)", is_malware=True),
+    _Indicator(rb"X-[\w-]{0,60}MailScanner", rb"^found to be infected", is_malware=True),
+    _Indicator(rb"X-Spamd-Result|X-Spam-Status|X-Rspamd-Report", _SYMBOL, is_malware=True),
+    _Indicator(rb"X-Amavis-Alert", rb"^banned"),
+    _Indicator(rb"X-Spam-Status", rb"^yes"),  # SpamAssassin, amavis and rspamd
+    _Indicator(rb"X-Spamd-Result", rb"^\w+: true"),
+    _Indicator(rb"X-Rspamd-Action", rb"^(?:add header|rewrite subject|reject|quarantine)"),
+    _Indicator(rb"X-Spam|X-Spam-Flag", rb"^(?:yes|true)"),
+    _Indicator(rb"X-Bogosity|X-DSPAM-Result", rb"^(?:spam|yes)"),
+    _Indicator(rb"X-Amavis-Alert", rb"^bad header"),
+    _Indicator(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"\d"),  # The site may hold mail by its score alone.
 )
 """The fields that flag a message, most severe first."""
 
-_FIELD: Final = re.compile(rb"^(%b)[ \t]*:" % b"|".join(sign.name for sign in _SIGNS), re.IGNORECASE | re.MULTILINE)
+_FIELD: Final = re.compile(
+    rb"^(%b)[ \t]*:" % b"|".join(indicator.name for indicator in _INDICATORS), re.IGNORECASE | re.MULTILINE
+)
 _FIELD_END: Final = re.compile(rb"\n(?![ \t])")
-_PATTERNS: Final = [(re.compile(sign.name, re.IGNORECASE), re.compile(sign.value, re.IGNORECASE)) for sign in _SIGNS]
+_PATTERNS: Final = [
+    (re.compile(indicator.name, re.IGNORECASE), re.compile(indicator.value, re.IGNORECASE)) for indicator in _INDICATORS
+]
 
 
 def read_verdict(message: bytes) -> FilterVerdict:
     """Return the filters' verdict. The whole header is read, so that no amount of padding hides a field."""
     end = header_end(message)
     verdict = FilterVerdict("", malware=False)
-    gravest = len(_SIGNS)
+    best_rank = len(_INDICATORS)
     for field in _FIELD.finditer(message, 0, end):
         last = min(end, field.end() + _VALUE_BYTES)
         value_end = _FIELD_END.search(message, field.end(), last)
         value = b" ".join(message[field.end() : value_end.start() if value_end else last].split())
-        for rank, (name, pattern) in enumerate(_PATTERNS[:gravest]):
+        for rank, (name, pattern) in enumerate(_PATTERNS[:best_rank]):
             if name.fullmatch(field[1]) and (found := pattern.search(value)):
-                telling = found[0] if _SIGNS[rank].value is _SYMBOL else value
-                why = (field[1] + b": " + telling).decode("utf-8", "replace")
-                verdict = FilterVerdict(why[:WHY_CHARACTERS], _SIGNS[rank].is_malware)
-                gravest = rank
+                evidence = found[0] if _INDICATORS[rank].value is _SYMBOL else value
+                why = (field[1] + b": " + evidence).decode("utf-8", "replace")
+                verdict = FilterVerdict(why[:WHY_CHARACTERS], _INDICATORS[rank].is_malware)
+                best_rank = rank
                 break
     return verdict

@@ -196,7 +196,7 @@ def test_a_hanging_node_does_not_delay_the_answer(
         assert client.ask().startswith(action)
         slow.release()  # too late: nobody is told
         slow.held.clear()
-        server._patience = 30.0
+        server._batch_timeout = 30.0
         client.send(request(instance="2"))
         eventually(lambda: slow.held)
         slow.release()
@@ -215,7 +215,7 @@ def test_each_answer_is_logged_once_even_if_the_verdict_is_late(slow: SlowHost, 
         assert client.ask(instance="1", helo_name="mx.example.net") == "DUNNO"
         slow.release()
         slow.held.clear()
-        server._patience = 30.0
+        server._batch_timeout = 30.0
         assert client.ask(client_address="nonsense", instance="2") == "DUNNO"
         client.send(request(instance="3"))
         eventually(lambda: slow.held)
@@ -529,7 +529,7 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
         place = {mail.sender: at for at, mail in enumerate(mails)}
         callback([place["c"], place["a"]], [Verdict("defer", "new", text="for c"), Rejected("invalid")])
         assert (clients["c"].answer(), clients["a"].answer()) == ("DEFER_IF_PERMIT 4.2.0 for c", "DUNNO")
-        server._patience = 0.01
+        server._batch_timeout = 0.01
         assert clients["b"].answer() == "DUNNO"
     assert logged == ["c", "a", "b"]
     assert (server.stats()["requests"], server.stats()["overdue"], sum(server.durations)) == (4, 1, 3)

@@ -75,7 +75,7 @@ def test_damaged_and_lost_messages_are_found_and_named(site: HoldingNodes, monke
     site.files(mended)[1].write_bytes(genuine.upper())
     site.files(mended)[2].unlink()
     with monkeypatch.context() as patch:
-        patch.setattr(copies.Copies, "_mend", lambda self: None)
+        patch.setattr(copies.Copies, "_repair", lambda self: None)
         code, mail = site.verify()
     assert code == Damaged.exit_code
     assert mail["damaged"] == {site.names[1]: [mended]}

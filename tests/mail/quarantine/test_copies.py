@@ -466,7 +466,7 @@ def test_checksums_spare_the_questions_about_messages_that_a_restarted_member_st
         return len(answers.get((cluster[1].id, keeper.copies.sources().get(cluster[1].id, "")), ())) == len(ids)
 
     eventually(is_confirmed, what="the member has said that it has them")
-    monkeypatch.setattr(only_copies, "_ASKED_AT_ONCE", 2)
+    monkeypatch.setattr(only_copies, "_IDS_PER_REQUEST", 2)
     monkeypatch.setattr(keeper.copies, "held_by", lambda peer, ids: [])
     cluster.stop(1)
     cluster.start(1)

@@ -48,7 +48,7 @@ def shelf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedSh
     monkeypatch.setattr(index, "_NEWEST_ROWS", 3)
     monkeypatch.setattr(index, "_STEP_ENTRIES", 8)
     monkeypatch.setattr(index, "_STEP_IDS", 2)
-    monkeypatch.setattr(index, "_REST_SECONDS", 0.0)
+    monkeypatch.setattr(index, "_THROTTLE_SECONDS", 0.0)
     made = IndexedShelf(tmp_path / "index")
     yield made
     made.index.close()

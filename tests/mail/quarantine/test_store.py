@@ -71,7 +71,7 @@ def test_a_message_takes_few_bytes_of_memory() -> None:
 def test_a_folder_is_read_in_steps_and_changes_by_hand_are_noted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(quarantine_store, "_NAMES_AT_ONCE", 3)
+    monkeypatch.setattr(quarantine_store, "_NAMES_PER_STEP", 3)
     added, deleted, *kept = sorted({*any_ids(random.Random(SEED), 20)})
     for name in (deleted, *kept, f".{added}.new", "notes.txt"):
         (tmp_path / name).write_bytes(b"four")

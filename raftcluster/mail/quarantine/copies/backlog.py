@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.mail.quarantine.id_set import IdSet
 
-_IDS_AT_ONCE: Final = 1_000
+_BATCH_IDS: Final = 1_000
 """Maximum number of ids moved per acquisition of the lock."""
 
 
@@ -39,7 +39,7 @@ class Tally(NamedTuple):
     """False while the cluster may hold messages that this host should have, but does not know about yet."""
 
 
-class _Young(NamedTuple):
+class _Pending(NamedTuple):
     """A recently held message that is not counted yet. It joins `group` at the monotonic time `due`."""
 
     due: float
@@ -52,7 +52,7 @@ class Backlog:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         # Messages that are not due yet, by id.
-        self._young: dict[str, _Young] = {}
+        self._pending: dict[str, _Pending] = {}
         self._to_fetch = IdSet()
         self._away = IdSet()
         self._lost = IdSet()
@@ -62,25 +62,25 @@ class Backlog:
     def tally(self) -> Tally:
         """Count the missing messages in each group, except those that were held too recently to be due."""
         with self._lock:
-            self._ripen()
+            self._promote_due()
             return Tally(count(self._to_fetch), count(self._away), count(self._lost), self._is_complete)
 
     def batches(self, size: int) -> Iterator[list[str]]:
         """Yield the ids of all messages, due or not, in lists of up to `size`."""
         with self._lock:
-            young = IdSet(self._young)
-        for group in (young, *self._groups):
+            pending = IdSet(self._pending)
+        for group in (pending, *self._groups):
             yield from group.batches(size)
 
     def among(self, ids: Sequence[str]) -> set[str]:
         """Return the subset of `ids` that is in the backlog."""
         with self._lock:
-            return self._due_among(ids) | (self._young.keys() & ids)
+            return self._due_among(ids) | (self._pending.keys() & ids)
 
     def due_among(self, ids: Sequence[str]) -> set[str]:
         """Return the subset of `ids` that is in the backlog and should have arrived by now."""
         with self._lock:
-            self._ripen()
+            self._promote_due()
             return self._due_among(ids)
 
     def add(self, seconds: Mapping[str, float]) -> None:
@@ -91,8 +91,8 @@ class Backlog:
         now = time.monotonic()
         new = seconds.keys() - self.among(list(seconds))
         with self._lock:
-            self._young.update({ident: _Young(now + seconds[ident], self._to_fetch) for ident in new})
-            self._ripen()
+            self._pending.update({ident: _Pending(now + seconds[ident], self._to_fetch) for ident in new})
+            self._promote_due()
 
     def mark_complete(self) -> None:
         """Record that all missing messages have now been added."""
@@ -105,8 +105,8 @@ class Backlog:
         fetch*. Return True if the group had any others.
         """
         with self._lock:
-            self._ripen()
-            self._young.pop(ident, None)
+            self._promote_due()
+            self._pending.pop(ident, None)
             group = next((each for each in self._groups if ident in each), None)
             if group is None:
                 return False
@@ -114,7 +114,7 @@ class Backlog:
             group.remove([ident])
         if not group or group is self._to_fetch:
             return False
-        self._expect(group)
+        self._requeue(group)
         return True
 
     def mark_away(self, ids: Sequence[str]) -> None:
@@ -128,32 +128,32 @@ class Backlog:
 
     def expect_away(self) -> None:
         """Move the *away* messages back to *to fetch*, because a member that may have them has connected."""
-        self._expect(self._away)
+        self._requeue(self._away)
 
     def remove(self, ids: Sequence[str]) -> None:
         """Forget these messages."""
         with self._lock:
             for ident in ids:
-                self._young.pop(ident, None)
+                self._pending.pop(ident, None)
             for group in self._groups:
                 group.remove(ids)
 
     def _due_among(self, ids: Sequence[str]) -> set[str]:
         return {ident for group in self._groups if group for ident in group.among(ids)}
 
-    def _ripen(self) -> None:
+    def _promote_due(self) -> None:
         now = time.monotonic()
-        due = {ident: young.group for ident, young in self._young.items() if young.due <= now}
+        due = {ident: pending.group for ident, pending in self._pending.items() if pending.due <= now}
         for group in self._groups:
             group.add(ident for ident in due if due[ident] is group)
         for ident in due:
-            del self._young[ident]
+            del self._pending[ident]
 
-    def _expect(self, group: IdSet) -> None:
+    def _requeue(self, group: IdSet) -> None:
         with self._lock:
-            young = list(self._young)
-        self._move(young, group, self._to_fetch)
-        for ids in group.batches(_IDS_AT_ONCE):
+            pending = list(self._pending)
+        self._move(pending, group, self._to_fetch)
+        for ids in group.batches(_BATCH_IDS):
             self._move(ids, group, self._to_fetch)
 
     def _move(self, ids: Sequence[str], source: IdSet, target: IdSet) -> None:
@@ -161,9 +161,9 @@ class Backlog:
             moved = source.among(ids)
             target.add(moved)
             source.remove(moved)
-            for ident in self._young.keys() & ids:
-                if self._young[ident].group is source:
-                    self._young[ident] = self._young[ident]._replace(group=target)
+            for ident in self._pending.keys() & ids:
+                if self._pending[ident].group is source:
+                    self._pending[ident] = self._pending[ident]._replace(group=target)
 
 
 def count(ids: IdSet) -> Count:

@@ -132,14 +132,14 @@ class Census:
             is_reading = time.monotonic() < end_of_reading
             for host in hosts:
                 with suppress(RaftclusterError):
-                    contents = self._lacking(host, contents, is_reading)
+                    contents = self._missing_on(host, contents, is_reading)
             number += len(contents)
             with suppress(RaftclusterError):  # If `node_id` does not answer, assume it has all that the others lack.
-                number -= len(self._lacking(node_id, contents, is_reading))
+                number -= len(self._missing_on(node_id, contents, is_reading))
             if not after:
                 return number
 
-    def _lacking(self, host: str, contents: list[Content], is_reading: bool) -> list[Content]:
+    def _missing_on(self, host: str, contents: list[Content], is_reading: bool) -> list[Content]:
         """Return the messages for which `host` has no usable file. Propagates stream errors."""
         if not contents:
             return []

@@ -60,11 +60,11 @@ STREAM: Final = "quarantine"
 _CHUNK_BYTES: Final = 256 * core_limits.KIB
 _ROWS: Final = 100
 """Maximum number of messages per read on the tick thread, and per request."""
-_REST_SECONDS: Final = 0.002
+_THROTTLE_SECONDS: Final = 0.002
 """Pause between reads on the tick thread, so that mail checks take priority."""
 _GATHER_SECONDS: Final = 0.1
 """Pause between rounds, so that a burst of messages shares one stream."""
-_TURN_SECONDS: Final = 1.0
+_TASK_BUDGET_SECONDS: Final = 1.0
 """Time budget per round for each of three tasks: deleting, repairing and fetching files.
 
 It keeps them from delaying new messages.
@@ -74,7 +74,7 @@ _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
 
 This bounds the load in a large quarantine.
 """
-_SURVEYED_AT_ONCE: Final = 1_000
+_SURVEY_BATCH_IDS: Final = 1_000
 """Number of records that a survey processes between pauses."""
 _CHECKSUMS: Final = "checksums"
 _LIMIT: Final = "limit"
@@ -108,8 +108,8 @@ class Copies(Background):
         self._store = store
         self._members = members
         self._streams: set[Stream] = set()
-        self._records = RecordIds(host, self._on_records, self._rest)
-        self._sweeper = Sweeper(host, store, self._rest)
+        self._records = RecordIds(host, self._on_records, self._throttle)
+        self._sweeper = Sweeper(host, store, self._throttle)
         # Messages that this host has captured since the last round.
         self._captured = IdSet()
         self._local = local
@@ -321,37 +321,37 @@ class Copies(Background):
 
     def _round(self) -> None:
         while self._store.read_more():
-            self._rest(0)
-        self._follow_records()
+            self._throttle(0)
+        self._sync_records()
         if not self._has_counted:
             self._count()
-        self._follow_members()
+        self._check_membership()
         if time.monotonic() >= self._next_survey:
             self._survey()
             pauses = 1 + len(self._records.ids) // _MESSAGES_PER_SURVEY_PAUSE
             self._next_survey = time.monotonic() + QUARANTINE_SURVEY_SECONDS * pauses
         with suppress(RaftclusterError):  # Keep fetching even if nothing can be deleted, as without a quorum.
             self._sweeper.hasten_expiry()
-            if self._sweeper.delete_gone(_TURN_SECONDS):
+            if self._sweeper.delete_gone(_TASK_BUDGET_SECONDS):
                 self._is_full = False
                 self.wake()
-        self._mend()
-        self._forget_settled()
+        self._repair()
+        self._prune_backlog()
         self._fetch()
         self._save_damage()
 
-    def _follow_records(self) -> None:
+    def _sync_records(self) -> None:
         for ids in self._captured.batches(_ROWS):  # Their records may be removed before a round sees them.
             self._records.ids.add(ids)
-            self._note_stored(ids)
+            self._notify_stored(ids)
             self._captured.remove(ids)
         self._records.follow()
         if self._has_counted:
             self._backlog.mark_complete()
 
     def _on_records(self, come: Sequence[str], gone: Sequence[str]) -> None:
-        self._note_stored([ident for ident in come if self._store.has_noted(ident)])
-        self._note_lacking([ident for ident in come if not self._store.has_noted(ident)])
+        self._notify_stored([ident for ident in come if self._store.has_noted(ident)])
+        self._add_missing([ident for ident in come if not self._store.has_noted(ident)])
         self._wanted.remove(gone)
         self._backlog.remove(gone)
         self._damaged.remove(gone)
@@ -359,11 +359,11 @@ class Copies(Background):
         for _, on_gone in self._watchers:
             on_gone(gone)
 
-    def _note_stored(self, ids: Sequence[str]) -> None:
+    def _notify_stored(self, ids: Sequence[str]) -> None:
         for on_stored, _ in self._watchers:
             on_stored(ids)
 
-    def _note_lacking(self, ids: Sequence[str]) -> None:
+    def _add_missing(self, ids: Sequence[str]) -> None:
         for batch in self._batches(ids):
             ages = self._host.query(NAME, partial(_read_ages, batch))
             # Messages held before this host's initial count are due immediately, however recent they are.
@@ -388,25 +388,25 @@ class Copies(Background):
         self._backlog.mark_complete()
         self._next_survey = 0.0
 
-    def _follow_members(self) -> None:
+    def _check_membership(self) -> None:
         """Request all missing messages again if a member has connected or was removed since the last round."""
         members = self._members()
         processes = self.processes()
         if self._has_new_link(processes):
             self._backlog.expect_away()
-            self._want_backlog()
+            self._request_backlog_again()
         elif self._known_members.keys() - members.keys():
-            self._want_backlog()
+            self._request_backlog_again()
         self._known_members = members
         self._known_processes = processes
 
     def _has_new_link(self, processes: dict[str, str]) -> bool:
         return bool(processes.items() - self._known_processes.items())
 
-    def _want_backlog(self) -> None:
-        for ids in self._backlog.batches(_SURVEYED_AT_ONCE):
+    def _request_backlog_again(self) -> None:
+        for ids in self._backlog.batches(_SURVEY_BATCH_IDS):
             self._wanted.add(ids)
-        for ids in self._damaged.batches(_SURVEYED_AT_ONCE):
+        for ids in self._damaged.batches(_SURVEY_BATCH_IDS):
             self._suspect.add(ids)
         self._unasked = None
 
@@ -417,53 +417,53 @@ class Copies(Background):
         with closing(self._store.walk()) as parts:
             for ids in parts:
                 unrecorded.add([ident for ident in ids if ident not in self._records.ids])
-                self._rest()
-        for ids in self._records.ids.batches(_SURVEYED_AT_ONCE):
-            lacking = [ident for ident in ids if not self._store.has_noted(ident)]
-            self._note_lacking(sorted({*lacking} - self._backlog.among(lacking)))
-            self._rest()
+                self._throttle()
+        for ids in self._records.ids.batches(_SURVEY_BATCH_IDS):
+            missing = [ident for ident in ids if not self._store.has_noted(ident)]
+            self._add_missing(sorted({*missing} - self._backlog.among(missing)))
+            self._throttle()
         self._sweeper.note_discarded(unrecorded)
         with suppress(RaftclusterError):  # The next survey tries again.
             self._sweeper.delete_orphans(unrecorded)
-        self._want_backlog()
+        self._request_backlog_again()
         self._is_full = False
 
-    def _mend(self) -> None:
+    def _repair(self) -> None:
         """Replace the files that a check found damaged, and record those that were added or deleted by hand."""
-        end = time.monotonic() + _TURN_SECONDS
+        end = time.monotonic() + _TASK_BUDGET_SECONDS
         for (ident,) in self._suspect.batches(1):
             self._suspect.remove([ident])
             self._store.look_at(ident)
             if self._store.has_noted(ident):
                 with suppress(UnknownMessage, Unavailable):
                     self.open(ident).close()
-                self._still_lacking([ident])
+                self._still_missing([ident])
             else:
                 self._damaged.remove([ident])
-                self._note_lacking([ident])
+                self._add_missing([ident])
             if time.monotonic() >= end:
                 self.wake()
                 return
 
     def _save_damage(self) -> None:
         """Persist the ids of damaged files in the local store. Ids that still await a recheck are kept."""
-        damage = {ident for ids in self._damaged.batches(_SURVEYED_AT_ONCE) for ident in ids}
+        damage = {ident for ids in self._damaged.batches(_SURVEY_BATCH_IDS) for ident in ids}
         damage.update(self._suspect.among(self._saved_damage))
         if changed := damage ^ self._saved_damage:
             self._local.write({_DAMAGED_PREFIX + each.encode(): b"" if each in damage else None for each in changed})
             self._saved_damage = damage
 
-    def _forget_settled(self) -> None:
+    def _prune_backlog(self) -> None:
         """Drop backlog entries whose messages arrived by another route, so that the alarm clears soon.
 
         This checks only a sample of the backlog. The periodic survey checks all of it.
         """
         for ids in self._backlog.batches(_ROWS):
-            if not any(map(self._store.has_noted, ids)) or len(self._still_lacking(ids)) == len(ids):
+            if not any(map(self._store.has_noted, ids)) or len(self._still_missing(ids)) == len(ids):
                 return
-            self._rest()
+            self._throttle()
 
-    def _still_lacking(self, ids: Sequence[str]) -> list[Content]:
+    def _still_missing(self, ids: Sequence[str]) -> list[Content]:
         """Return the records of the messages in `ids` that are still held, but have no file on this host.
 
         The other ids are removed from the backlog.
@@ -473,7 +473,7 @@ class Copies(Background):
         settled = list({*ids} - {each.reference for each in contents})
         self._wanted.remove(settled)
         self._backlog.remove(settled)
-        self._note_stored(list(stored))
+        self._notify_stored(list(stored))
         return contents
 
     def _fetch(self) -> None:
@@ -481,7 +481,7 @@ class Copies(Background):
 
         If the time budget runs out, the next round resumes at the same position.
         """
-        end = time.monotonic() + _TURN_SECONDS
+        end = time.monotonic() + _TASK_BUDGET_SECONDS
         failed: set[str] = set()
         if self._awaited_bytes and self._has_disk_room(self._awaited_bytes):
             self._awaited_bytes = 0
@@ -499,18 +499,18 @@ class Copies(Background):
             if time.monotonic() >= end:
                 self.wake()
                 return
-            self._rest()
+            self._throttle()
         self._unasked = None
 
     def _fetch_batch(self, ids: Sequence[str], failed: set[str]) -> None:
         """Request these messages from all members not in `failed`. Members that do not answer are added to `failed`."""
-        lacking = {each.reference: each for each in self._still_lacking(ids)}
+        missing = {each.reference: each for each in self._still_missing(ids)}
         due = self._backlog.due_among(ids)
         linked = self.processes()
         for peer in self.sources():
-            if peer not in failed and lacking:
+            if peer not in failed and missing:
                 failures: list[RaftclusterError] = []
-                for ident, message in self._download(peer, list(lacking.values()), failures.append):
+                for ident, message in self._download(peer, list(missing.values()), failures.append):
                     try:
                         self._put(ident, message)
                     except RaftclusterError:
@@ -518,13 +518,13 @@ class Copies(Background):
                         if not self._has_disk_room(len(message)):
                             self._awaited_bytes = len(message)
                         return
-                    del lacking[ident]
-                    self._note_arrival(ident)
+                    del missing[ident]
+                    self._on_fetched(ident)
                 if failures:
                     failed.add(peer)
         failed.update(peer for peer, _ in linked.items() ^ self.processes().items())  # It may not have been asked.
         if not failed:
-            self._note_absence(list(lacking), linked)
+            self._mark_unavailable(list(missing), linked)
             self._wanted.remove(due)
 
     def _has_disk_room(self, size: int) -> bool:
@@ -533,14 +533,14 @@ class Copies(Background):
         except OSError:
             return False
 
-    def _note_arrival(self, ident: str) -> None:
+    def _on_fetched(self, ident: str) -> None:
         self._wanted.remove([ident])
-        self._note_stored([ident])
+        self._notify_stored([ident])
         if self._backlog.mark_arrived(ident):
             self._next_survey = 0.0
         self.wake()  # The next round finds what was held in the meantime.
 
-    def _note_absence(self, ids: Sequence[str], linked: Mapping[str, str]) -> None:
+    def _mark_unavailable(self, ids: Sequence[str], linked: Mapping[str, str]) -> None:
         """Record that none of the `linked` members has these messages."""
         members = self._members() if ids else {}
         if self._host.id not in members or not self._has_counted:
@@ -556,11 +556,11 @@ class Copies(Background):
     @contextmanager
     def _request(self, peer: str, items: Sequence[Value]) -> Iterator[Stream]:
         """Send a member a request with these items, and yield the stream that carries the answer."""
-        self._rest(0)
+        self._throttle(0)
         with closing(self._links.open_stream(peer, STREAM)) as stream:
             self._streams.add(stream)
             try:
-                self._rest(0)
+                self._throttle(0)
                 stream.send(list(items))
                 yield stream
             finally:
@@ -597,10 +597,10 @@ class Copies(Background):
 
     def _batches(self, ids: Sequence[str]) -> Iterator[Sequence[str]]:
         for start in range(0, len(ids), _ROWS):
-            self._rest()
+            self._throttle()
             yield ids[start : start + _ROWS]
 
-    def _rest(self, seconds: float = _REST_SECONDS) -> None:
+    def _throttle(self, seconds: float = _THROTTLE_SECONDS) -> None:
         if self._closed.wait(seconds):
             raise Unavailable("the node is closed", subject=self._host.name)
 

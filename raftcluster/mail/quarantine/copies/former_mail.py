@@ -53,7 +53,7 @@ _KEY: Final = b"quarantine/inherited"
 """Key of the `_Inheritance` in the local store."""
 _ROWS: Final = 100
 """Number of records looked up per read on the tick thread."""
-_REST_SECONDS: Final = 0.002
+_THROTTLE_SECONDS: Final = 0.002
 """Pause between the steps of a comparison, so that mail checks take priority."""
 
 
@@ -125,7 +125,7 @@ class FormerMail(Background):
                 # Read the marks first, because a retry gets its record before it loses its mark.
                 deferred.update(self._unacknowledged.among(ids))
                 former.update(self._former_among(ids, inheritance))
-                if self._closed.wait(_REST_SECONDS):
+                if self._closed.wait(_THROTTLE_SECONDS):
                     return
         for ident in former & deferred:
             self._unacknowledged.delete(ident)
@@ -148,7 +148,7 @@ class FormerMail(Background):
         later = [ident for ident in ids if inheritance.newest < ident < end]
         later += [ident for ident in ids if self._may_be_late_retry(ident, inheritance)]
         for start in range(0, len(later), _ROWS):
-            if self._closed.wait(_REST_SECONDS):
+            if self._closed.wait(_THROTTLE_SECONDS):
                 return
             for ident in self._context.host.query(NAME, partial(_read_unrecorded, later[start : start + _ROWS])):
                 with suppress(FileNotFoundError):
@@ -175,9 +175,9 @@ class FormerMail(Background):
         query = partial(self._context.host.query, NAME)
         now = query(lambda tables, now: now, consistency="linearizable", deadline=LOOK_SECONDS)
         row = self._context.local.get(_KEY)
-        noted = _Inheritance(*codec.unpack(row)) if row else None
-        if noted is not None and noted.cluster_id == node.facts["cluster_id"]:
-            return noted
+        saved = _Inheritance(*codec.unpack(row)) if row else None
+        if saved is not None and saved.cluster_id == node.facts["cluster_id"]:
+            return saved
         joined = {member.node_id: member.joined_at for member in node.members.list()}
         if node.id not in joined:
             raise Unavailable("this node is no member yet", subject=node.name)
@@ -187,7 +187,7 @@ class FormerMail(Background):
         # the wall clock.
         founded_at += unconfirmed_ms(now, time.time() * 1000)
         changed_at = joined[node.id] + unconfirmed_ms(joined[node.id], self._started_at)
-        found = _Inheritance(node.facts["cluster_id"], newest, founded_at, changed_at if noted else 0)
+        found = _Inheritance(node.facts["cluster_id"], newest, founded_at, changed_at if saved else 0)
         self._context.local.put(_KEY, codec.pack(list(found)))
         return found
 

@@ -33,7 +33,7 @@ log = logging.getLogger("raftcluster.quarantine")
 
 _HAND_OVER_PAUSE_SECONDS: Final = 0.1
 """Interval between searches while a shutdown waits for the copies."""
-_ASKED_AT_ONCE: Final = 1_000
+_IDS_PER_REQUEST: Final = 1_000
 """Maximum number of messages per request. If there are more, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
 """Throttles the repeated queries about messages that still have no copy on another member.
@@ -63,9 +63,9 @@ class OnlyCopies(Background):
         # Messages without a copy, grouped by the monotonic time at which that was first noticed.
         self._waiting: list[tuple[float, IdSet]] = []
         # Messages that have been without a copy for too long.
-        self._alone = IdSet()
-        # Monotonic time at which to ask the members about `_alone` again.
-        self._next_question = 0.0
+        self._uncopied = IdSet()
+        # Monotonic time at which to ask the members about `_uncopied` again.
+        self._next_recheck = 0.0
         self._known_sources: Mapping[str, str] = {}
         self._has_others = False
         self._is_stopping = False
@@ -75,7 +75,7 @@ class OnlyCopies(Background):
 
     def count(self) -> Count:
         """Count the messages that have been without a copy for too long. Never blocks."""
-        return count(self._alone) if self._has_others else Count()
+        return count(self._uncopied) if self._has_others else Count()
 
     def hand_over(self) -> None:
         """Wait up to `HAND_OVER_SECONDS` until every message on this host is also on another member.
@@ -97,13 +97,13 @@ class OnlyCopies(Background):
 
     def _forget(self, ids: Sequence[str]) -> None:
         """Forget messages whose record was removed. Runs on the thread that copies messages."""
-        for group in (self._unasked, self._alone, *self._held_by.copy().values()):
+        for group in (self._unasked, self._uncopied, *self._held_by.copy().values()):
             group.remove(ids)
 
     def _step(self) -> float:
         is_last_search = self._is_stopping and not self._copies.has_unreported_captures()
         self._search()
-        if is_last_search and not (self._copies.sources() and (self._waiting or self._alone)):
+        if is_last_search and not (self._copies.sources() and (self._waiting or self._uncopied)):
             self._handed_over.set()
         return QUARANTINE_SEARCH_SECONDS
 
@@ -126,12 +126,12 @@ class OnlyCopies(Background):
         for since, group in self._waiting:
             self._ask_all(sources, group)
             if now - since >= limits.QUARANTINE_COPY_SECONDS:
-                _move(group, self._alone)
+                _move(group, self._uncopied)
         self._waiting = [(since, group) for since, group in self._waiting if group]
-        if now >= self._next_question or sources != self._known_sources:
-            self._ask_all(sources, self._alone)
-            pause = QUARANTINE_SEARCH_SECONDS * (len(self._alone) // _MESSAGES_PER_PAUSE)
-            self._next_question = time.monotonic() + pause
+        if now >= self._next_recheck or sources != self._known_sources:
+            self._ask_all(sources, self._uncopied)
+            pause = QUARANTINE_SEARCH_SECONDS * (len(self._uncopied) // _MESSAGES_PER_PAUSE)
+            self._next_recheck = time.monotonic() + pause
             self._known_sources = sources
 
     def _ask_all(self, sources: Mapping[str, str], group: IdSet) -> None:
@@ -141,25 +141,25 @@ class OnlyCopies(Background):
                 self._ask(peer, group, self._held_by.setdefault((peer, process), IdSet()))
             except RaftclusterError as error:
                 log.debug("a member has not said which messages it has: %s", error)
-        for ids in group.batches(_ASKED_AT_ONCE):
+        for ids in group.batches(_IDS_PER_REQUEST):
             group.remove({*ids} - {*filter(self._store.has_noted, self._copies.recorded(ids))})
 
     def _ask(self, peer: str, group: IdSet, held: IdSet) -> None:
         """Move the messages that a member has from `group` to `held`."""
-        equal = self._copies.equal_groups(peer) if len(group) > _ASKED_AT_ONCE else set()
+        equal = self._copies.equal_groups(peer) if len(group) > _IDS_PER_REQUEST else set()
         if equal:
-            for ids in group.batches(_ASKED_AT_ONCE):
+            for ids in group.batches(_IDS_PER_REQUEST):
                 found = [ident for ident in ids if group_of(ident) in equal]
                 held.add(found)
                 group.remove(found)
-        for ids in group.batches(_ASKED_AT_ONCE):
+        for ids in group.batches(_IDS_PER_REQUEST):
             found = self._copies.held_by(peer, ids)
             held.add(found)
             group.remove(found)
 
 
 def _move(source: IdSet, target: IdSet) -> IdSet:
-    for ids in source.batches(_ASKED_AT_ONCE):
+    for ids in source.batches(_IDS_PER_REQUEST):
         target.add(ids)
         source.remove(ids)
     return target

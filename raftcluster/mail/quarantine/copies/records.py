@@ -36,7 +36,7 @@ OnChange = Callable[[Sequence[str], Sequence[str]], None]
 """Called with the ids of added and of removed records. If it raises, the same ids are reported again later."""
 
 
-class _Glance(NamedTuple):
+class _QuickCheck(NamedTuple):
     """Result of a quick check, which reads only the places in the tables where changes are likely."""
 
     recorded: set[str]
@@ -57,7 +57,7 @@ class RecordIds:
         self.ids = IdSet()
         self._host = host
         self._on_change = on_change
-        self._rest = rest
+        self._throttle = rest
         self._expiring: list[str] = []
         self._newest_act: int | None = None
         # Whether the tables have changed since the last full comparison started.
@@ -72,7 +72,7 @@ class RecordIds:
     def follow(self) -> None:
         """Pass the records that were added or removed since the last call to `on_change`. Raises `Unavailable`."""
         # A second pass finds what changed during the first one.
-        is_complete = self._look_at_likely_places() or self._look_at_likely_places()
+        is_complete = self._quick_check() or self._quick_check()
         rest = rest_after(self._comparison_seconds, _COMPARISON_SHARE if is_complete else _URGENT_SHARE)
         if (self._has_changed or not is_complete) and time.monotonic() >= self._compared_at + rest:
             self.compare_all()
@@ -89,7 +89,7 @@ class RecordIds:
         self._compared_at = time.monotonic()
         self._comparison_seconds = 2 * (time.thread_time() - begin)  # The tick thread does about as much.
 
-    def _look_at_likely_places(self) -> bool:
+    def _quick_check(self) -> bool:
         """Check the places in the tables where changes are likely, and report the changes found there.
 
         Return True if the number of known ids then matches the number of records.
@@ -97,11 +97,11 @@ class RecordIds:
         newest = next(self.ids.batches(_LIKELY_IDS), [])
         self._compare_after(newest[-1] if len(newest) == _LIKELY_IDS else "")
         likely = {*self._expiring, *self.ids.after("", _LIKELY_IDS)}
-        glance = self._host.query(NAME, partial(_glance, likely, self._newest_act))
-        self._report(sorted(glance.recorded - {*self.ids.among(glance.recorded)}), self.ids.among(glance.unrecorded))
-        self._expiring = glance.expiring
-        self._newest_act = glance.newest_act
-        return glance.records == len(self.ids)
+        result = self._host.query(NAME, partial(_read_quick_check, likely, self._newest_act))
+        self._report(sorted(result.recorded - {*self.ids.among(result.recorded)}), self.ids.among(result.unrecorded))
+        self._expiring = result.expiring
+        self._newest_act = result.newest_act
+        return result.records == len(self.ids)
 
     def _compare_after(self, last: str) -> None:
         while True:
@@ -116,12 +116,12 @@ class RecordIds:
                 self._report(sorted({*found} - {*known}), sorted({*known} - {*found}))
             if not ends:
                 return
-            self._rest()
+            self._throttle()
 
-    def _report(self, come: Sequence[str], gone: Sequence[str]) -> None:
-        if come or gone:
-            self._on_change(come, gone)
-            self.ids.add(come)
+    def _report(self, added: Sequence[str], gone: Sequence[str]) -> None:
+        if added or gone:
+            self._on_change(added, gone)
+            self.ids.add(added)
             self.ids.remove(gone)
 
 
@@ -129,10 +129,10 @@ def _read_states(after: str, tables: ReadTables, now: int) -> list[tuple[bytes, 
     return tables.scan(STATES, bytes.fromhex(after) + b"\0" if after else b"", limit=_IDS)
 
 
-def _glance(likely: set[str], known_act: int | None, tables: ReadTables, now: int) -> _Glance:
+def _read_quick_check(likely: set[str], known_act: int | None, tables: ReadTables, now: int) -> _QuickCheck:
     newest_act = trail.read_newest(tables)
     acts = [] if known_act is None else read_acts(tables, known_act, _IDS)
     asked = likely | {act.message.hex() for act in acts if len(act.message) == ID_BYTES}
     recorded = {ident for ident in asked if tables.get(STATES, bytes.fromhex(ident)) is not None}
     expiring = [key[NUMBER.size :].hex() for key, _ in tables.scan(EXPIRIES, limit=_LIKELY_IDS)]
-    return _Glance(recorded, asked - recorded, expiring, newest_act, read_usage(tables)[0])
+    return _QuickCheck(recorded, asked - recorded, expiring, newest_act, read_usage(tables)[0])

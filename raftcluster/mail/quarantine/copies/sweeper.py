@@ -47,13 +47,13 @@ class Sweeper:
         """Create a sweeper. `rest` is called between reads to throttle the work, and may raise to abort it."""
         self._host = host
         self._store = store
-        self._rest = rest
+        self._throttle = rest
         # Messages whose record was removed, and whose file has yet to be deleted.
         self._gone = IdSet()
         # Other files without a record, grouped by the monotonic time at which that was first noticed.
         self._orphans: list[tuple[float, IdSet]] = []
         self._lock = threading.Lock()
-        self._under_way: Counter[str] = Counter()
+        self._in_progress: Counter[str] = Counter()
         # By message id, the monotonic time from which the tables reflect the outcome of its last capture.
         self._settled_at: dict[str, float] = {}
 
@@ -64,15 +64,15 @@ class Sweeper:
         If the block raises, the file stays protected for an hour.
         """
         with self._lock:
-            self._under_way[ident] += 1
-        doubt = QUARANTINE_ORPHAN_SECONDS
+            self._in_progress[ident] += 1
+        grace_seconds = QUARANTINE_ORPHAN_SECONDS
         try:
             yield
-            doubt = 0.0
+            grace_seconds = 0.0
         finally:
             with self._lock:
-                self._under_way -= Counter([ident])
-                self._settled_at[ident] = time.monotonic() + doubt
+                self._in_progress -= Counter([ident])
+                self._settled_at[ident] = time.monotonic() + grace_seconds
 
     def note_gone(self, ids: Sequence[str]) -> None:
         """Schedule the files of these messages for deletion, because their records were removed."""
@@ -90,7 +90,7 @@ class Sweeper:
             # A file newer than the discard belongs to a retried capture, whose record may still arrive.
             ids = unrecorded.among(discards)
             self.note_gone([ident for ident in ids if self._store.is_written_before(ident, discards[ident] / 1000)])
-            self._rest()
+            self._throttle()
 
     def hasten_expiry(self) -> None:
         """Submit a no-op command if a record is overdue, because expired records are only removed by a log entry.
@@ -138,13 +138,13 @@ class Sweeper:
 
         Return the ids of the files that were kept because of a capture.
         """
-        self._rest()
+        self._throttle()
         asked_at = time.monotonic()
         kept: set[str] = set()
         read = partial(_read_unrecorded, ids)
         for ident in self._host.query(NAME, read, consistency="linearizable", deadline=_QUORUM_SECONDS):
             with self._lock:
-                if ident in self._under_way or self._settled_at.get(ident, -math.inf) >= asked_at:
+                if ident in self._in_progress or self._settled_at.get(ident, -math.inf) >= asked_at:
                     kept.add(ident)
                 else:
                     self._store.remove(ident, written_before=written_before)

@@ -62,7 +62,7 @@ _STEP_IDS: Final = 200
 """Number of candidate messages at which a step of a search ends."""
 _WAIT_SECONDS: Final = 0.2
 """How long a search waits for the index's thread before it falls back to scanning all ids."""
-_REST_SECONDS: Final = 0.002
+_THROTTLE_SECONDS: Final = 0.002
 """Pause between reads on the tick thread, so that mail checks take priority."""
 
 
@@ -98,7 +98,7 @@ class SearchIndex(Background):
         # Held from a read of the tables until the result is written to the file.
         self._changing = threading.RLock()
         self._is_surveyed = False
-        self._lacks_room = False
+        self._is_disk_full = False
         self._next_survey = 0.0
         self._last_act = 0
         self._unread_stop = END
@@ -118,7 +118,7 @@ class SearchIndex(Background):
         if file is None or not self._is_surveyed or not self._changing.acquire(timeout=_WAIT_SECONDS):
             return False
         try:
-            with self._dropping_on_fault(file):
+            with self._discard_on_error(file):
                 self._follow(file)
             return self.is_complete and file is self._file
         finally:
@@ -131,7 +131,7 @@ class SearchIndex(Background):
         """
         file = self._file
         if file is not None and self._is_surveyed:
-            with self._dropping_on_fault(file):
+            with self._discard_on_error(file):
                 start = file.id_before(stop, _STEP_ENTRIES)
                 ids = file.fitting(terms, start, stop, _STEP_IDS)
                 return SearchStep(ids, ids[-1] if len(ids) == _STEP_IDS else start)
@@ -141,7 +141,7 @@ class SearchIndex(Background):
         """Return the ids in [`start`, `stop`) that the index knows not to match a search."""
         file = self._file
         if file is not None:
-            with self._dropping_on_fault(file):
+            with self._discard_on_error(file):
                 return file.unfitting(terms, start, stop)
         return set()
 
@@ -150,17 +150,17 @@ class SearchIndex(Background):
 
         Raises `Unavailable` if the node does not answer.
         """
-        with self._dropping_on_fault(self._file):
+        with self._discard_on_error(self._file):
             self._file = self._file or IndexFile(self._folder)
         file = self._file
         if file is not None:
-            with self._dropping_on_fault(file):
+            with self._discard_on_error(file):
                 self._round(file)
 
     def _step(self) -> float:
         self.keep_up()
         self._faults = self._faults + 1 if self._file is None else 0
-        return INDEX_RETRY_SECONDS if self._faults > 1 or self._lacks_room else INDEX_ROUND_SECONDS
+        return INDEX_RETRY_SECONDS if self._faults > 1 or self._is_disk_full else INDEX_ROUND_SECONDS
 
     def _round(self, file: IndexFile) -> None:
         if not self._is_surveyed or time.monotonic() >= self._next_survey:
@@ -170,12 +170,12 @@ class SearchIndex(Background):
         elif not self._follow(file):
             self._compare_all(file, is_survey=False)
         while self._has_room() and self._read_unread(file):
-            self._rest()
+            self._throttle()
 
     def _compare_all(self, file: IndexFile, *, is_survey: bool) -> None:
         stop = END
         while stop:
-            self._rest()
+            self._throttle()
             with self._changing:
                 rows = read_states(self._host, b"", stop)
                 start = rows[-1][0] if len(rows) == STATE_ROWS else b""
@@ -194,7 +194,7 @@ class SearchIndex(Background):
             file.change(changes.discarded)
             if older := file.older(changes.first_id, changes.first_expiry, STATE_ROWS):
                 rows = self._host.query(NAME, partial(_read_states_of, list(older)))  # An expiry can be extended.
-                _renew(file, older, {ident: MessageState.of(row) for ident, row in rows})
+                _refresh_entries(file, older, {ident: MessageState.of(row) for ident, row in rows})
             self._last_act = changes.last_act
             self._compare(file, changes.newest, changes.newest[-1][0] if changes.newest else END, END)
             self.is_complete = file.usage == changes.usage
@@ -206,7 +206,7 @@ class SearchIndex(Background):
         known: set[bytes] = set()
         while stop > start:  # After a restore or many discards, the range may have far more entries than states.
             middle = max(start, file.id_before(stop, STATE_ROWS))
-            known |= _renew(file, file.entries(middle, stop), states)
+            known |= _refresh_entries(file, file.entries(middle, stop), states)
             stop = middle
         if self._has_room():
             file.change((), self._entries({ident: state for ident, state in states.items() if ident not in known}))
@@ -223,11 +223,11 @@ class SearchIndex(Background):
 
     def _has_room(self) -> bool:
         """Return whether the index may grow. As with the messages, a disk reserve is left for the Raft log."""
-        lacks_room = shutil.disk_usage(self._folder).free < store.QUARANTINE_RESERVE_BYTES
-        if lacks_room and not self._lacks_room:
+        is_disk_full = shutil.disk_usage(self._folder).free < store.QUARANTINE_RESERVE_BYTES
+        if is_disk_full and not self._is_disk_full:
             log.warning("the search index of held mail cannot grow, so searches get slow: free disk space")
-        self._lacks_room = lacks_room
-        return not lacks_room
+        self._is_disk_full = is_disk_full
+        return not is_disk_full
 
     def _entries(self, states: Mapping[bytes, MessageState]) -> list[IndexEntry]:
         """Build the index entries for these messages.
@@ -258,7 +258,7 @@ class SearchIndex(Background):
         )
 
     @contextmanager
-    def _dropping_on_fault(self, file: IndexFile | None) -> Iterator[None]:
+    def _discard_on_error(self, file: IndexFile | None) -> Iterator[None]:
         """If `file` fails in the block, suppress the error and delete the file, so that the next round rebuilds it."""
         try:
             yield
@@ -273,12 +273,14 @@ class SearchIndex(Background):
                         file.close()
                     remove_index(self._folder)
 
-    def _rest(self) -> None:
-        if self._closed.wait(_REST_SECONDS):
+    def _throttle(self) -> None:
+        if self._closed.wait(_THROTTLE_SECONDS):
             raise Unavailable("the node is closed", subject=self._host.name)
 
 
-def _renew(file: IndexFile, entries: Mapping[bytes, IndexEntry], states: Mapping[bytes, MessageState]) -> set[bytes]:
+def _refresh_entries(
+    file: IndexFile, entries: Mapping[bytes, IndexEntry], states: Mapping[bytes, MessageState]
+) -> set[bytes]:
     """Remove the entries without a matching state, and update the expiry of the others. Return the remaining ids."""
     kept = {
         ident: entry

@@ -144,13 +144,13 @@ class Search:
         heading = read_heading(beginning, content)
         numbers = terms.found_recipients(envelope, heading.from_header, heading.subject)
         if not numbers:
-            self._unread += beginning is None and self._could_fit(message)
+            self._unread += beginning is None and self._could_match(message)
             return
         found = _described(message, beginning, heading, numbers)
         self._found.append(found)
         self._size += len(codec.pack(list(found)))
 
-    def _could_fit(self, message: HeldMessage) -> bool:
+    def _could_match(self, message: HeldMessage) -> bool:
         """Return whether a message that did not match without its header might have matched with it."""
         content = message.content
         subject = self._terms.subject if is_kept_by_node(content) else ""
