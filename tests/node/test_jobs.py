@@ -220,9 +220,9 @@ def test_jobs_that_fail_with_an_unknown_exception(site: NodeWithJobs) -> None:
         raise PlantedError
 
     words = {
-        POLICY: "checks of Postfix are not decided: the attempts keep failing with PlantedError",
+        POLICY: "checks from Postfix are not being decided: the attempts keep failing with PlantedError",
         WORKERS: "calls on the workers socket are not answered: the attempts keep failing with PlantedError",
-        HOLDING: "the quarantine takes no mail: the attempts keep failing with PlantedError",
+        HOLDING: "the quarantine is not accepting mail: the attempts keep failing with PlantedError",
         TABLES: "files/: PlantedError",
         MAIL_LOG: "raftcluster-maillog has failed with PlantedError",
         EXPORT: "raftcluster-export has failed with PlantedError",
@@ -239,7 +239,7 @@ def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: NodeWithJobs)
     words = {
         WORKERS: "calls on the workers socket are not answered: the attempts keep failing with the error planted",
         POLICY: "without the cluster",
-        RECEIVING: "the quarantine takes no mail: the attempts keep failing with the error planted",
+        RECEIVING: "the quarantine is not accepting mail: the attempts keep failing with the error planted",
         READING: "the configuration is not applied: the attempts keep failing with the error planted",
         MAIL_LOG: "raftcluster-maillog has failed with PlantedLibraryError",
         EXPORT: "raftcluster-export has failed with PlantedLibraryError",
@@ -255,9 +255,9 @@ def hang(is_over: threading.Event) -> None:
 
 def test_jobs_that_hang(site: NodeWithJobs) -> None:
     words = {
-        POLICY: "checks of Postfix are not decided: a step has not advanced",
+        POLICY: "checks from Postfix are not being decided: a step has not advanced",
         WORKERS: "calls on the workers socket are not answered: a step has not advanced",
-        HOLDING: "the quarantine takes no mail: a step has not advanced",
+        HOLDING: "the quarantine is not accepting mail: a step has not advanced",
         TABLES: "keeps its previous shared tables: a step has not advanced",
         MAIL_LOG: "the mail log is not written: a step has not advanced",
         EXPORT: "the mail log is not exported",
@@ -269,7 +269,7 @@ def test_jobs_that_hang(site: NodeWithJobs) -> None:
 
 def test_jobs_that_hang_at_an_earlier_step(site: NodeWithJobs) -> None:
     words = {
-        RECEIVING: "the quarantine takes no mail: a step has not advanced",
+        RECEIVING: "the quarantine is not accepting mail: a step has not advanced",
         AUDIT: "changes are not recorded as events: a step has not advanced",
     }
     show_and_recover(site, words, hang)
@@ -281,7 +281,10 @@ def test_without_traffic_alarms_last_as_long_as_their_faults(site: NodeWithJobs)
 
     def has_alarms() -> bool:
         summary = site.health().summary
-        return all(words in summary for words in ("takes no mail", "checks of Postfix", "calls on the workers socket"))
+        return all(
+            words in summary
+            for words in ("is not accepting mail", "checks from Postfix", "calls on the workers socket")
+        )
 
     folder = site.folder / "mx1" / "quarantine"
     folder.rename(site.folder / "away")

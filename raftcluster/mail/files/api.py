@@ -148,12 +148,14 @@ class SharedFiles:
         key = _key(name, node)
         text = prepare(name, inflate(name, content), force=force)
         if node is not None and node not in (members := [each["name"] for each in self._overview()["members"]]):
-            raise Rejected(f"{node} is no member", subject=node, remedy=f"the members are {', '.join(members)}")
+            raise Rejected(f"{node} is not a member", subject=node, remedy=f"the members are {', '.join(members)}")
         entry = self._config.entry(key, consistency="linearizable")
         if revision := self._first_revision():
             return FileChange(revision, True)
         if expect_revision not in (None, entry.revision if entry else 0):
-            raise RevisionMismatch(f"{name} was changed meanwhile", subject=name, remedy="begin with its new text")
+            raise RevisionMismatch(
+                f"{name} was changed in the meantime", subject=name, remedy="start over from its new text"
+            )
         before = None
         with suppress(Rejected):  # An invalid value left by `config set` must be replaceable.
             before = unpack(name, self.get(name, node=node).value)
@@ -337,7 +339,7 @@ class SharedFiles:
             fault = f"{name} seems to hold passwords or a private key"
         else:
             return
-        remedy = "all users of a host could read it, and history and backups keep it; if that is meant, use --force"
+        remedy = "all users of a host could read it, and history and backups keep it; if that is intended, use --force"
         raise Rejected(fault, subject=name, remedy=remedy)
 
     def _check_room(self, key: str, size: int) -> None:

@@ -36,7 +36,7 @@ def to_key(name: str) -> str:
     """Return the configuration key of a file. Raises `Rejected` if the name is invalid."""
     if not is_name(name):
         remedy = "use up to 100 of a-z 0-9 _ - and one of the endings .table .cidr .pcre .regexp .txt"
-        raise Rejected(f"{name!a:.120} is no name of a shared file", subject="name", remedy=remedy)
+        raise Rejected(f"{name!a:.120} is not a valid name for a shared file", subject="name", remedy=remedy)
     return PREFIX + name
 
 
@@ -46,7 +46,7 @@ def clean(name: str, content: bytes) -> str:
     if found := re.search("[\0\ufffd]", text):
         number = text.count("\n", 0, found.start()) + 1
         if "\0" in text:
-            fault = f"{name} is no text: see line {number}"
+            fault = f"{name} is not a text file: see line {number}"
             raise Rejected(fault, subject=name, remedy="give the table's source, saved as UTF-8")
         fault = f"{name}, line {number}: it has U+FFFD or an unknown byte, so a character was lost or is not UTF-8"
         remedy = "correct it, and save the file as UTF-8; only a pattern in a .pcre file can match U+FFFD itself"
@@ -59,7 +59,7 @@ def pack(name: str, text: str) -> bytes:
     packed = zlib.compress(text.encode())
     if len(packed) > FILE_PACKED_BYTES:
         fault = f"{name} has {len(packed)} bytes when compressed, more than {FILE_PACKED_BYTES}"
-        raise Rejected(fault, subject=name, remedy="split it: Postfix takes a list of tables")
+        raise Rejected(fault, subject=name, remedy="split it: Postfix accepts a list of tables")
     return packed
 
 
@@ -80,5 +80,5 @@ def inflate(name: str, value: Value) -> bytes:
         content = stream.decompress(value, limits.FILE_BYTES + 1)
         if stream.eof and len(content) <= limits.FILE_BYTES:
             return content
-    fault = f"{name} holds no text of at most {limits.FILE_BYTES // core_limits.MIB} MiB"
+    fault = f"{name} does not contain text of at most {limits.FILE_BYTES // core_limits.MIB} MiB"
     raise Rejected(fault, subject=name, remedy="store it with `raftcluster files put`")

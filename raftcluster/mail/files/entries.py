@@ -27,7 +27,11 @@ _USELESS_KEYS: Final = (
     (r'^[^"]*[,;]', "has a comma or a semicolon", "put only spaces or tabs between a key and its value"),
     (r"^<.+>$", "is in angle brackets", "remove them"),
     (r"^(?i:smtp|mailto):.*@", "has a prefix before the address", "remove the prefix"),
-    (r"[\x00-\x08\x7f-\xa0\xad\u2000-\u200b\u200e\u200f\u202a-\u202f\u2060\u3000]", "has an unseen sign", "remove it"),
+    (
+        r"[\x00-\x08\x7f-\xa0\xad\u2000-\u200b\u200e\u200f\u202a-\u202f\u2060\u3000]",
+        "has an invisible character",
+        "remove it",
+    ),
     (r"^!?/.+/[a-zA-Z]*$", "is a pattern", "put patterns into a file that ends in .pcre or .regexp"),
     (r"^\[?[\da-fA-F]*[.:][\da-fA-F.:]*\]?/\d+$", "is a network", "put networks into a file that ends in .cidr"),
     (r"^\*.|[@.]\*", "has a wildcard", "write the domain alone, or use a file that ends in .pcre or .regexp"),
@@ -107,7 +111,7 @@ def without_duplicates(name: str, text: str, *, force: bool) -> str:
         if first_number == entry.number:
             continue
         if not _is_same_value(value, first_value) and not force:
-            fault = f"{name}, line {entry.number}: the key {key!r:.80} has another value in line {first_number}"
+            fault = f"{name}, line {entry.number}: the key {key!r:.80} has a different value in line {first_number}"
             raise Rejected(fault, subject=name, remedy="remove one of them; with --force the first one counts")
         lines = lines or text.split("\n")
         for line in entry.lines:
@@ -126,7 +130,7 @@ def find_doubts(name: str, text: str) -> Iterator[Doubt]:
         head = entry.lines[0]
         for before, line in zip(entry.lines, entry.lines[1:], strict=False):
             if not before.text.endswith(",") and _looks_like_entry(ending, line.text, head.text):
-                fault = f"it is indented, so Postfix takes it as a part of line {head.number}"
+                fault = f"it is indented, so Postfix treats it as part of line {head.number}"
                 yield Doubt(line, fault, "remove the indent, or end the line before it with a comma")
 
 
@@ -143,9 +147,9 @@ def _key_and_value_doubts(entry: TableEntry) -> Iterator[Doubt]:
         _, fault, remedy = _USELESS_KEYS[found.lastindex - 1]
         yield Doubt(line, f"the key {key!r:.80} {fault}, so no address or name matches it", remedy)
     elif value.startswith('"') and re.fullmatch(r'"[^"]+"', value):
-        yield Doubt(line, f"the value {value!r:.80} is in quotes, which Postfix takes as a part of it", "remove them")
+        yield Doubt(line, f"the value {value!r:.80} is in quotes, which Postfix treats as part of it", "remove them")
     elif "#" in value and re.match(r"[^\s@]*@[^#]*\s#", value):
-        yield Doubt(line, "Postfix takes the comment for further addresses", "give the comment a line of its own")
+        yield Doubt(line, "Postfix reads the comment as more addresses", "give the comment a line of its own")
 
 
 def _looks_like_entry(ending: str, line: str, head: str) -> bool:

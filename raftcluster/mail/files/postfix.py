@@ -46,7 +46,7 @@ def _with_lines(fault: str, name: str, text: str) -> str:
 def _run(program: str, *arguments: str, folder: Path | None = None) -> subprocess.CompletedProcess[str]:
     path = find(program)
     if path is None:
-        remedy = "install Postfix; only files that end in .txt do without it"
+        remedy = "install Postfix; only files that end in .txt work without it"
         raise Refusal(f"{program} is not installed", subject=program, remedy=remedy)
     try:
         return subprocess.run(
@@ -59,8 +59,8 @@ def _run(program: str, *arguments: str, folder: Path | None = None) -> subproces
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise Refusal(f"{program} has not ended within {limits.POSTMAP_SECONDS:g} s", subject=program) from None
+        raise Refusal(f"{program} did not finish within {limits.POSTMAP_SECONDS:g} s", subject=program) from None
 
 
 def _last_line(done: subprocess.CompletedProcess[str]) -> str:
-    return done.stderr.strip().rpartition("\n")[2][:200] or f"{done.args[0]} has ended with status {done.returncode}"
+    return done.stderr.strip().rpartition("\n")[2][:200] or f"{done.args[0]} exited with status {done.returncode}"

@@ -51,7 +51,7 @@ def prepare(name: str, content: bytes, *, force: bool = False) -> str:
         text = without_duplicates(name, text, force=force)
     if (size := len(text.encode())) > limits.FILE_BYTES:
         fault = f"{name} has {size} bytes as UTF-8, more than {limits.FILE_BYTES // MIB} MiB"
-        raise Rejected(fault, subject=name, remedy="split it: Postfix takes a list of tables")
+        raise Rejected(fault, subject=name, remedy="split it: Postfix accepts a list of tables")
     return text
 
 
@@ -65,9 +65,9 @@ def check_change(name: str, before: str, text: str) -> None:
     if new := [each for each in doubts if each.line.text not in known]:
         more = f"; {len(new) - 1} more lines are doubtful" if new[1:] else ""
         fault = f"{name}, line {new[0].line.number}: {new[0].fault}{more}"
-        raise Rejected(fault, subject=name, remedy=f"{new[0].remedy}; if the line is meant as it is, use --force")
+        raise Rejected(fault, subject=name, remedy=f"{new[0].remedy}; if the line is correct as it is, use --force")
 
-    remedy = "mail may bounce; if that is meant, use --force"
+    remedy = "mail may bounce; if that is intended, use --force"
     count = count_entries(name, text)
     former_count = count_entries(name, before)
     if 2 * count <= former_count:

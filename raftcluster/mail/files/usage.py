@@ -132,7 +132,7 @@ def check_without_folder(configuration: Configuration) -> list[Finding]:
             use = min(uses, key=lambda each: len(each.setting))  # Others may only inherit from this setting.
             problem = (
                 f"Postfix reads the shared table {folder / use.name}, but the node runs without --files, "
-                "so that table gets no changes."
+                "so that table is not updated."
             )
             remedy = f"Give the node --files {folder}, or keep Postfix's tables in another folder."
             findings.append(Finding("error", "tables", use.setting, problem, remedy))
@@ -199,11 +199,11 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
             return finding("error", problem, retype)
         if is_missing(f"{path}{INDEX_ENDINGS[use.type]}"):
             problem = f"reads {use.name} as {use.type}, but that index is missing, so mail that needs it is deferred"
-            return finding("error", problem, "A running node makes it within a minute if the file is still shared.")
+            return finding("error", problem, "A running node builds it within a minute if the file is still shared.")
     if not use.type and use.parameter.endswith(("_maps", "_checks")):
         return finding("error", f"names {use.name} without a type, so Postfix cannot open it", retype)
     if use.is_proxied and not _is_served_by_proxy(configuration, use):
-        problem = f"reads {use.name} through the proxy, but {PROXIED} lacks it, so the process that needs it ends"
+        problem = f"reads {use.name} through the proxy, but {PROXIED} lacks it, so the process that needs it exits"
         return finding("error", problem, f"Add that table to {PROXIED}, and reload Postfix.")
     if not use.type and is_name(use.name):
         with suppress(OSError, Rejected):
@@ -219,12 +219,12 @@ def _judge(use: Use, uses: list[Use], configuration: Configuration, folder: Path
         return None
     is_misread = use.type in (*PATTERNS, "texthash") and ending != "txt"
     if is_misread and (use.type, ending) not in ((ending, ending), ("pcre", "regexp"), ("texthash", "table")):
-        return finding("warning", f"reads {use.name} as {use.type}, so its lines may not match as meant", retype)
+        return finding("warning", f"reads {use.name} as {use.type}, so its lines may not match as intended", retype)
     if not is_noticed(use, uses, configuration):
         changed = f"{'proxy:' if use.is_proxied else ''}${{default_database_type}}:{folder / CHANGED}"
         also = f" and to {PROXIED}" if use.is_proxied else ""
         remedy = f"Add {changed} to that list in the same way{also}, and reload Postfix this once."
-        return finding("warning", f"lacks the table `{CHANGED}`, so {use.name} acts only after a reload", remedy)
+        return finding("warning", f"lacks the table `{CHANGED}`, so {use.name} applies only after a reload", remedy)
     return None
 
 

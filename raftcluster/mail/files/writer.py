@@ -76,9 +76,9 @@ class Writer:
         self._index_type = ""
         self._job = Job(
             Supervision.current().jobs,
-            f"a write to {folder} has not ended, so this host keeps its previous shared tables",
+            f"a write to {folder} has not finished, so this host keeps its previous shared tables",
             code="files-late",
-            remedy="look at dmesg, and see whether that file system is frozen",
+            remedy="check dmesg, and whether that file system is frozen",
         )
         self.errors: Sequence[str] = ()
         """Descriptions, with remedies, of the places where Postfix uses a file in a way that stalls mail."""
@@ -142,7 +142,7 @@ class Writer:
                 if configuration is not None:
                     self._check_replacement(name, wanted[name], configuration, uses)
                 if self._write(name, wanted[name]):
-                    log.info("%s is written", self._folder / name)
+                    log.info("wrote %s", self._folder / name)
                     if name.endswith(PATTERNS) or name in read_once:
                         self._written.pop(CHANGED, None)  # This makes the last step replace the table `CHANGED`.
 

@@ -110,7 +110,7 @@ class PolicyConnection:
         if len(self.unsent) > POLICY_UNSENT_BYTES and waited > request_seconds:
             return "does not read its answers"
         if not self.is_checking and self._parser is not None and waited > request_seconds:
-            return "does not end its request"
+            return "did not finish its request"
         return "is idle" if waited > idle_seconds else None
 
     def _proceed(self, parser: Parser, now: float) -> None:

@@ -84,11 +84,11 @@ class PolicyExtension(Extension):
             return
         stats = self.server.stats()
         errors = {kind: stats.get(kind, 0) for kind in _ERRORS}
-        yield Metric("policy_connections", "Open connections of Postfix.", stats["connections"])
-        yield Metric("policy_errors_total", "Failed requests and connections of Postfix.", errors, ("kind",))
+        yield Metric("policy_connections", "Open connections from Postfix.", stats["connections"])
+        yield Metric("policy_errors_total", "Failed requests and connections from Postfix.", errors, ("kind",))
         yield Histogram(
             "policy_duration_seconds",
-            "From Postfix's request to the answer.",
+            "Time from Postfix's request to the answer.",
             DURATION_BOUNDS,
             list(self.server.durations),
             self.server.total_duration,

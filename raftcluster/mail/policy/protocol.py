@@ -119,7 +119,7 @@ class Parser:
             raise _malformed(f"more than {POLICY_ATTRIBUTES} attributes")
         name, equals, value = line.removesuffix(b"\r").decode("utf-8", "backslashreplace").partition("=")
         if not equals or not name:
-            raise _malformed(f"no name=value line: {line[:80]!r}")
+            raise _malformed(f"not a name=value line: {line[:80]!r}")
         self._attributes[name] = value
 
     def _bound(self, line_bytes: int) -> None:
@@ -187,7 +187,7 @@ def response(action: str) -> bytes:
     Raises `ValueError` for an empty action, or one with a control character, which would end the answer early.
     """
     if not action or not action.isprintable():
-        raise ValueError(f"no action can be made of {action!r}")
+        raise ValueError(f"{action!r} is not a valid action")
     return b"action=" + action.encode("utf-8") + b"\n\n"
 
 

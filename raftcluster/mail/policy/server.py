@@ -134,7 +134,7 @@ class PolicyServer:
         """
         if not 0 < deadline <= DEADLINE_MAX:
             raise Rejected(
-                f"an invalid deadline: {deadline} s", subject="deadline", remedy=f"above 0, at most {DEADLINE_MAX} s"
+                f"invalid deadline: {deadline} s", subject="deadline", remedy=f"above 0, at most {DEADLINE_MAX} s"
             )
         self._greylist, self._listen, self._deadline = greylist, listen, deadline
         # Seconds after which a batch is overdue.
@@ -154,7 +154,7 @@ class PolicyServer:
         self._problems = QuietLog(log)
         self._jobs = Supervision.current().jobs
         self._file: SocketFile | None = None
-        self._job = Job(self._jobs, "checks of Postfix are not decided", probe=self._probe)
+        self._job = Job(self._jobs, "checks from Postfix are not being decided", probe=self._probe)
         self._has_seen_rcpt = False
         # The SMTP state of the first request that arrived before any request at RCPT.
         self._other_state = ""
@@ -486,5 +486,5 @@ def _refusal(error: OSError, listen: str) -> Refusal:
     if error.errno in (errno.EACCES, errno.EPERM):
         folder = "use a folder of the node's user: install -d -o USER -g postfix -m 750 /var/spool/postfix/raftcluster"
         remedy = folder if listen.startswith("unix:") else "choose a port above 1023, or run as root"
-        return MissingPrivilege(f"may not listen at {listen}: {error.strerror}", subject=listen, remedy=remedy)
+        return MissingPrivilege(f"not permitted to listen at {listen}: {error.strerror}", subject=listen, remedy=remedy)
     return Refusal(f"cannot listen at {listen}: {error.strerror or error}", subject=listen)

@@ -129,9 +129,9 @@ def _finding_about(mistake: syntax.Mistake, use: PostfixUse) -> Finding:
     feature = first_feature(use)
     remedy = "Correct it, and reload Postfix."
     if mistake.is_certain:
-        problem = f"Postfix cannot take mail, because {mistake.fault}."
+        problem = f"Postfix cannot accept mail, because {mistake.fault}."
         return Finding("error", feature, mistake.setting, problem, remedy)
-    problem = f"Postfix may not take mail, because {mistake.fault}."
+    problem = f"Postfix may be unable to accept mail, because {mistake.fault}."
     return Finding("warning", feature, mistake.setting, problem, remedy)
 
 

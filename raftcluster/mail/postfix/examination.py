@@ -82,7 +82,7 @@ class _Examiner:
         use = self._use
         entrances = paths.entrances(configuration)
         if entrances:
-            self._seen.append(f"Mail from other sites is taken to come in at {paths.names(entrances)}.")
+            self._seen.append(f"Mail from other sites is assumed to arrive at {paths.names(entrances)}.")
         elif use.policy or use.quarantine:
             problem = "Postfix has no SMTP server for mail from other sites."
             self._add_finding("warning", "master.cf", problem, "Enable the service `smtp inet`.")
@@ -135,7 +135,7 @@ class _Examiner:
                     self._unjudged.append(f"Mail that `{restriction}` accepts is not greylisted.")
             if not self._configuration.is_on("smtpd_peername_lookup", entrance):
                 self._seen.append(
-                    "With smtpd_peername_lookup = no, clients have no names. So large providers wait, too, "
+                    "With smtpd_peername_lookup = no, clients have no names, so large providers are delayed too, "
                     "and list entries for names match nothing."
                 )
         for asked in policy_services.other_services(self._configuration, entrance, policy):
@@ -149,8 +149,8 @@ class _Examiner:
             tests = [name for name in _DEEP_TEST_PARAMETERS if self._configuration.is_on(name, port)]
             if port.command == "postscreen" and tests:
                 self._seen.append(
-                    f"postscreen's deep tests ({', '.join(tests)}) send a new client away once, "
-                    "so greylisting is its second wait."
+                    f"postscreen's deep tests ({', '.join(tests)}) turn a new client away once, "
+                    "so greylisting delays it a second time."
                 )
 
     def _describe_correspondents(self, policy: str) -> None:
@@ -168,7 +168,7 @@ class _Examiner:
         release = to_endpoint(self._use.release)
         route = filter_rules.route(self._configuration, entrance, node, release, self._use.marked_by)
         self._unjudged.append(
-            f"No marked mail was sent. At {entrance.key}, the {route.marker.replace('-', ' ')} is taken to mark it."
+            f"No marked mail was sent. At {entrance.key}, the {route.marker.replace('-', ' ')} is assumed to mark it."
         )
         for hold in route.effective_holds:
             rule = hold.rule
@@ -208,7 +208,7 @@ class _Examiner:
             is_shared = self._use.files is not None and Path(name).is_relative_to(self._use.files)
             if kind in FILE_TABLE_TYPES and name.startswith("/") and not is_shared and is_missing(path):
                 problem = f"The file {path} does not exist, so mail that needs it is deferred."
-                self._add_finding("error", setting, problem, "Correct the name, or make the index with `postmap`.")
+                self._add_finding("error", setting, problem, "Correct the name, or build the index with `postmap`.")
             elif read_entries(table) is None:
                 self._unjudged.append(f"The table {table} was not read. It may exempt mail, or send it to a filter.")
 
@@ -239,7 +239,7 @@ class _Examiner:
             with ThreadPool(len(ports), "raftcluster-postfix-ports") as pool:
                 answers = list(pool.map(self._greet, ports))
         if all(isinstance(answer, ConnectionRefusedError) for answer in answers):
-            self._unjudged.append("Postfix does not run, so its ports and policy services were not tried.")
+            self._unjudged.append("Postfix is not running, so its ports and policy services were not tested.")
             return False
         for port, answer in zip(ports, answers, strict=True):
             self._check_greeting(port, answer)
@@ -248,10 +248,10 @@ class _Examiner:
     def _check_greeting(self, port: MasterService, answer: tuple[int, str] | OSError) -> None:
         """Report a port that does not answer. An SMTP rejection is an error only on the port for released mail."""
         if isinstance(answer, ConnectionRefusedError):
-            self._add_finding("error", port.key, "Postfix does not listen at this port.", "Run `postfix reload`.")
+            self._add_finding("error", port.key, "Postfix is not listening on this port.", "Run `postfix reload`.")
             return
         if isinstance(answer, OSError):
-            problem = f"This port does not answer ({answer}), so it takes no mail."
+            problem = f"This port does not answer ({answer}), so it accepts no mail."
             self._add_finding("error", port.key, problem, _SEE_LOG_REMEDY)
             return
         code, text = answer
@@ -264,14 +264,14 @@ class _Examiner:
     def _can_greet(self, port: MasterService) -> bool:
         """Return True for a port that speaks plain SMTP from the start. Otherwise, record why it is skipped."""
         if self._configuration.is_on("smtpd_tls_wrappermode", port):
-            reason = "it begins with TLS"
+            reason = "it starts with TLS"
         elif self._configuration.value(f"{port.command}_upstream_proxy_protocol", port):
             reason = "it waits for a proxy"
         elif not to_endpoint(port.name).port:
             reason = "its number is not known"
         else:
             return True
-        self._unjudged.append(f"{port.key} was not greeted, because {reason}.")
+        self._unjudged.append(f"{port.key} was not tested, because {reason}.")
         return False
 
     def _is_for_release(self, port: MasterService) -> bool:
@@ -306,13 +306,13 @@ class _Examiner:
             elif probes.is_on_this_host(policy_services.endpoint(asked)):
                 probes.connect(policy_services.endpoint(asked))
             else:
-                self._unjudged.append(f"The policy service {asked} may be on another host, and was not tried.")
+                self._unjudged.append(f"The policy service {asked} may be on another host, and was not tested.")
                 return
         except PermissionError:
-            self._unjudged.append(f"This user may not try the policy service {asked}.")
+            self._unjudged.append(f"This user is not permitted to connect to the policy service {asked}.")
         except OSError:
             cause = f"No program listens at {asked}"
-            remedy = "Start that policy service, or take it out of the restrictions."
+            remedy = "Start that policy service, or remove it from the restrictions."
             if policy_services.passes_unanswered(self._configuration, server, question):
                 self._add_finding("warning", question.setting, f"{cause}, so mail passes unchecked.", remedy)
             else:

@@ -70,11 +70,11 @@ def _why_not_queried(configuration: Configuration, entrance: MasterService, poli
             continue
         question = questions[0]
         if question.is_trial:
-            problem = f"The policy server stands after {TRIAL}, so no mail waits."
+            problem = f"The policy check comes after {TRIAL}, so no mail waits."
             return _warning(question.setting, problem, f"Remove {TRIAL} there.")
         ending = relaying.ending(configuration, items)
         if ending < items.index(question):
-            problem = f"The policy server stands after `{items[ending]}`, so nothing is greylisted."
+            problem = f"The policy check comes after `{items[ending]}`, so nothing is greylisted."
         elif list_name in BEFORE_RCPT:
             problem = "With smtpd_delay_reject = no this list does not know the recipient, so nothing is greylisted."
         else:
@@ -106,7 +106,7 @@ def _check_own_mail(
     if permits:
         clients = "in mynetworks" if permits[0] == OWN_NETWORKS else f"that may relay by `{permits[0]}`"
         problem = f"Clients {clients} reach the policy server, so your own mail is greylisted."
-        yield _warning(question.setting, problem, f"Take `{question}` out. {RUN_LINES}")
+        yield _warning(question.setting, problem, f"Remove `{question}`. {RUN_LINES}")
 
 
 def _check_connection_settings(
@@ -129,7 +129,7 @@ def _check_connection_settings(
         yield _warning(question.setting, f"Postfix does not know the default_action `{action}`, {outcome}.", remedy)
     elif "default_action" not in question.argument and action.startswith("451 4.3.5"):
         # This is Postfix's own default. A site that has chosen to defer mail gets no finding.
-        yield _warning(question.setting, f"The question to the policy server has no default_action, {outcome}.", remedy)
+        yield _warning(question.setting, f"The policy check has no default_action, {outcome}.", remedy)
 
 
 def _warning(setting: str, problem: str, remedy: str) -> Finding:

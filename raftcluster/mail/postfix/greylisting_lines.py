@@ -139,7 +139,7 @@ def _check_preconditions(configuration: Configuration, entrance: MasterService, 
     if milters:
         setting = configuration.setting("smtpd_milters", entrance)
         problem = f"{setting} has {milters[0]}, which seems to be another greylister"
-        raise Refusal(problem, subject=setting, remedy="take it out, or add the policy check by hand if it is none")
+        raise Refusal(problem, subject=setting, remedy="remove it, or add the policy check by hand if it is not one")
 
     # After warn_if_reject, Postfix only logs what the policy server answers. A second check would overrule that choice.
     for question in policy_services.questions(configuration, entrance):
@@ -362,7 +362,7 @@ def _manual_remedy(configuration: Configuration, entrance: MasterService, questi
     permits = _permits_to_advise(configuration, entrance, [])
     addition = ", ".join([*permits, question])
     setting = configuration.setting(RECIPIENTS, entrance)
-    return f"reorder {setting} by hand, so that `{addition}` comes before all that accepts other mail"
+    return f"reorder {setting} by hand, so that `{addition}` comes before anything that accepts other mail"
 
 
 def _permits_to_advise(

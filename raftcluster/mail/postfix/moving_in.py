@@ -128,7 +128,7 @@ def _nothing_replaced(configuration: Configuration, predecessor: str, port: str,
         problem = f"Nothing was replaced in main.cf, which does not ask {predecessor}"
     else:
         return []
-    return [f"{problem}. Take the other greylister out of Postfix before you stop it, or all mail is deferred."]
+    return [f"{problem}. Remove the other greylister from Postfix before you stop it, or all mail is deferred."]
 
 
 def _is_at(asked: str, port: str) -> bool:

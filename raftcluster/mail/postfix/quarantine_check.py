@@ -35,7 +35,7 @@ def check(
     for rule in rules:
         yield from _check_rule(configuration, rule, node)
     if paths.defers_mail_to_several(configuration):
-        problem = "The service lmtp has flags for one recipient at a time, so it defers all mail to several."
+        problem = "The service lmtp has single-recipient flags, so it defers all mail with several recipients."
         yield _finding("error", "lmtp_destination_recipient_limit", problem)
     holds: list[Hold] = []
     for entrance in paths.entrances(configuration):
@@ -69,7 +69,7 @@ def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
 def no_quarantine_at(target: Endpoint, rule: Rule) -> Finding:
     """Return the finding about a rule that leads to an address at which the node runs no quarantine."""
     problem = f"Marked mail goes to {target}, where the node runs no quarantine, so it waits and bounces."
-    remedy = f"Give the node --quarantine {target}, or take the FILTER rule out."
+    remedy = f"Give the node --quarantine {target}, or remove the FILTER rule."
     return _finding("error", rule.setting, problem, remedy)
 
 
@@ -90,8 +90,8 @@ def _check_submission(configuration: Configuration, node: Endpoint) -> Iterator[
     for server in filter(paths.is_for_submission, paths.servers(configuration)):
         for rule in filter_rules.acting_rules(configuration, server, node):
             if rule.pattern == filter_rules.MARK:
-                problem = f"The FILTER rule also acts at {server.key}, so marked mail of your users is held unnoticed."
-                yield _finding("warning", rule.setting, problem, f"Take the rule out. {RUN_LINES}")
+                problem = f"The FILTER rule also applies at {server.key}, so your users' marked mail is silently held."
+                yield _finding("warning", rule.setting, problem, f"Remove the rule. {RUN_LINES}")
 
 
 def _check_attached_messages(configuration: Configuration) -> Iterator[Finding]:
@@ -126,7 +126,7 @@ def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Ite
         problem = f"`{action}` names a transport that master.cf lacks, so marked mail waits and then bounces."
         yield _finding("error", rule.setting, problem)
     elif transport.command != "lmtp":
-        problem = f"`{action}` names a transport that does not speak LMTP, so the node cannot take marked mail."
+        problem = f"`{action}` names a transport that does not speak LMTP, so the node cannot receive marked mail."
         yield _finding("error", rule.setting, problem, remedy)
     else:
         yield from _check_transport(configuration, transport)
@@ -142,7 +142,7 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
         problem = f"Marked mail waits and then bounces, because {mistake.fault}."
         yield _finding("error", mistake.setting, problem, "Correct it, and reload Postfix.")
     if _demands_tls(configuration, "lmtp", transport):
-        problem = "Postfix demands TLS of the node, which speaks none, so marked mail waits and then bounces."
+        problem = "Postfix requires TLS, which the node does not offer, so marked mail waits and then bounces."
         yield finding("error", "lmtp_tls_security_level", problem)
     if configuration.value("lmtp_line_length_limit", transport) != "0":
         problem = "Postfix breaks long lines on the way to the node, and with them links and signatures."
@@ -152,13 +152,13 @@ def _check_transport(configuration: Configuration, transport: MasterService) -> 
     limit_parameter = f"{transport.name}_destination_recipient_limit"
     recipient_limit = _number(configuration, limit_parameter)
     if not re.fullmatch("[0-9]*", configuration.value(limit_parameter)):
-        problem = "This is not a number, so Postfix's queue manager ends at the first marked mail."
+        problem = "This is not a number, so Postfix's queue manager exits at the first marked mail."
         yield _finding("error", limit_parameter, problem)
     elif paths.has_flags_for_one(transport) and recipient_limit != 1:
-        problem = f"The service {transport.name} has flags for one recipient, so it defers marked mail to several."
+        problem = f"The service {transport.name} has single-recipient flags, so it defers multi-recipient marked mail."
         yield _finding("error", transport.key, problem)
     elif 0 < recipient_limit < FEW_RECIPIENTS:
-        problem = f"A marked mail to more recipients than {recipient_limit} is held as several messages."
+        problem = f"A marked mail with more than {recipient_limit} recipients is held as several messages."
         yield _finding("warning", limit_parameter, problem)
 
 
@@ -190,7 +190,7 @@ def _check_refusals(configuration: Configuration, port: MasterService) -> Iterat
         return _finding(level, configuration.setting(name, port), f"The port for released mail {problem}.")
 
     if _demands_tls(configuration, "smtpd", port):
-        yield finding("error", "smtpd_tls_security_level", "demands TLS, so no mail can be released")
+        yield finding("error", "smtpd_tls_security_level", "requires TLS, so no mail can be released")
     if configuration.value("smtpd_upstream_proxy_protocol", port):
         yield finding("error", "smtpd_upstream_proxy_protocol", "waits for a proxy, so no mail can be released")
     for name in LISTS:
@@ -243,7 +243,7 @@ def _check_filters(
             yield _finding("error", configuration.setting(name, port), problem)
     for rule in filter_rules.acting_rules(configuration, port, node):
         if rule.parameter in filter_rules.CONTENT_CHECKS and not rule.is_about_the_mark:
-            yield _finding("error", rule.setting, "The FILTER rule also acts on released mail, so it is held again.")
+            yield _finding("error", rule.setting, "The FILTER rule also applies to released mail, so it is held again.")
 
 
 def _check_missed_filters(
@@ -257,7 +257,7 @@ def _check_missed_filters(
             problem = f"Mail is held before the filter {skipped[0]} and released without it, so it is never scanned."
             # The port can make up for a filter only if all held mail has missed the same one.
             is_uniform = all(other_hold.missed == hold.missed for other_hold in holds)
-            remedy = RUN_LINES if is_uniform else f"Take the FILTER rule out there. {RUN_LINES}"
+            remedy = RUN_LINES if is_uniform else f"Remove the FILTER rule there. {RUN_LINES}"
             yield _finding("warning", hold.rule.setting, problem, remedy)
     if not port_filter:
         return
@@ -265,7 +265,7 @@ def _check_missed_filters(
         for rule in filter_rules.acting_rules(configuration, service, node):
             # A release renames the mark, so a rule that looks for it among the arriving headers lets the mail pass.
             if not (rule.parameter == "header_checks" and rule.is_about_the_mark):
-                problem = f"The FILTER rule also acts at {service.key}, so released mail is held again."
+                problem = f"The FILTER rule also applies at {service.key}, so released mail is held again."
                 yield _finding("error", rule.setting, problem)
 
 
@@ -290,10 +290,10 @@ def _check_mappings(
         before_hold = filter_rules.applied_mappings(configuration, hold.passed)
         missed = mappings_after(hold.missed) - before_hold - on_release
         if "virtual_alias_maps" in missed:
-            problem = "Mail is held before aliases are expanded and released without, so mail to an alias bounces."
+            problem = "Aliases are expanded neither before mail is held nor on release, so mail to an alias bounces."
             yield _finding("error", setting, problem)
         elif missed:
-            problem = f"Mail is held before {', '.join(sorted(missed))} can act, and is released without."
+            problem = f"Mail is held before {', '.join(sorted(missed))} can apply, and the release skips that too."
             yield _finding("warning", setting, problem)
         if "always_bcc" in before_hold - on_release:
             problem = "The archive is one more held recipient, so it lacks the mail that is released to a user."

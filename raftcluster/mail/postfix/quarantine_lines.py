@@ -110,7 +110,7 @@ def add_lines(
     if release.is_loopback:
         _add_release_port(edits, configuration, release, holds)
     else:
-        edits.note(f"Released mail goes to {release}, which is no loopback address: set that server up by hand.")
+        edits.note(f"Released mail goes to {release}, which is not a loopback address: set that server up by hand.")
 
 
 def _add_transport(edits: Edits, configuration: Configuration, name: str) -> None:
@@ -185,7 +185,7 @@ def _check_place_for_rule(configuration: Configuration, route: MailRoute, target
         raise Refusal(
             f"master.cf has no service at which a content filter of {entrance.key} hands mail back",
             subject="content_filter",
-            remedy="set the filter up first, or say who marks mail with --marked-by",
+            remedy="set the filter up first, or specify what marks mail with --marked-by",
         )
     if route.filters and not route.is_all_filtered and route.marker != "content-filter":
         # Decline a site where some marked mail goes through the filter and some bypasses it. A rule after the filter
@@ -230,7 +230,7 @@ def _check_no_conflicting_rule(configuration: Configuration, cleanup: MasterServ
             if _MARK_HEADER.search(key) and _DECIDING_ACTION.match(action):
                 setting = configuration.setting(parameter, cleanup)
                 problem = f"{setting} has the rule `{key} {action}`, which the quarantine's rule would overrule"
-                raise Refusal(problem, subject=setting, remedy="take that rule out, and run this again")
+                raise Refusal(problem, subject=setting, remedy="remove that rule, and run this again")
 
 
 def _rule_table(edits: Edits, configuration: Configuration, target: str) -> str:
@@ -337,7 +337,7 @@ def _missed_filter(configuration: Configuration, holds: Sequence[Hold]) -> str:
             f"a rule in {early_hold.rule.setting} holds mail before {early_hold.missed[0]}, "
             "and one port cannot give each released mail the filter that it has missed",
             subject=early_hold.rule.setting,
-            remedy="hold mail only where the filter hands it back: take that rule out, and run this again",
+            remedy="hold mail only where the filter hands it back: remove that rule, and run this again",
         )
     return missed_filter
 
@@ -350,7 +350,7 @@ def _add_release_port(edits: Edits, configuration: Configuration, release: Endpo
         raise Refusal(
             f"{port.key} in master.cf listens at {release}, and is not a port for released mail alone",
             subject=port.key,
-            remedy="give the node a free port with --release, or take that entry out if it has no other use",
+            remedy="give the node a free port with --release, or remove that entry if it has no other use",
         )
     edits.explain("Quarantine: released mail comes back at a port that repeats nothing and refuses nothing.")
     if port is None:

@@ -125,5 +125,5 @@ def _check_own_relay_list(
     if outgoing_check.is_in_use(configuration, policy):
         remedy = f"Keep {_BARRIER}, which the outgoing check needs. Put `{', '.join(overruled)}` before it."
     else:
-        remedy = f"If it was added for greylisting, take it out together with {ASK}. {RUN_LINES}"
+        remedy = f"If it was added for greylisting, remove it together with {ASK}. {RUN_LINES}"
     yield Finding("warning", "greylisting", barrier.setting, f"{problem}.", remedy)

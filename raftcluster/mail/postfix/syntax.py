@@ -70,14 +70,14 @@ def _list_mistakes(configuration: Configuration, items: Sequence[Restriction]) -
 
     for restriction in reachable(items):
         if restriction.name in REMOVED_IN_3_9 and configuration.version >= (3, 9) and not restriction.is_trial:
-            fault = f"Postfix 3.9 has removed `{restriction.name}` in favour of `{REMOVED_IN_3_9[restriction.name]}`"
+            fault = f"Postfix 3.9 removed `{restriction.name}` in favor of `{REMOVED_IN_3_9[restriction.name]}`"
             yield Mistake(restriction.setting, fault)
 
     for restriction in reachable(items):
         if is_restriction(restriction.name):
             continue
         if restriction.name.startswith("#"):
-            yield Mistake(restriction.setting, "a comment stands after a restriction, and not on a line of its own")
+            yield Mistake(restriction.setting, "a comment follows a restriction instead of having a line of its own")
         else:
             fault = f"`{restriction.name}` is neither a known restriction nor a class"
             yield Mistake(restriction.setting, fault, is_certain=configuration.version <= NEWEST_POSTFIX)

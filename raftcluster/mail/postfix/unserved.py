@@ -48,7 +48,7 @@ def check_policy(configuration: Configuration, policy: str | None) -> Iterator[F
     for question, asked in address_by_question.items():
         if _is_for_node(configuration, question.argument) and _is_unanswered(configuration, asked):
             problem = f"Postfix asks {asked}, where the node runs no policy server, so nothing is greylisted."
-            remedy = f"Give the node --policy {asked}, or take that check out of the restrictions."
+            remedy = f"Give the node --policy {asked}, or remove that check from the restrictions."
             yield Finding("error", "greylisting", question.setting, problem, remedy)
 
 

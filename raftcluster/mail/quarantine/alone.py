@@ -232,7 +232,7 @@ class AloneReleases(Background):
             release = self._read(note)
         except UnknownMessage:
             if not note.is_reported:
-                log.warning("message %s has gone before it could be recorded as %s", note.message.hex(), note.detail)
+                log.warning("message %s was removed before it could be recorded as %s", note.message.hex(), note.detail)
             self._delete(note)
             return
         if note.is_reported:

@@ -183,7 +183,9 @@ class Quarantine:
             Rejected: No key is attached, the envelope has no recipient, or an argument is invalid.
         """
         if not self._attachment.keys:
-            raise Rejected("there is no key to seal it with", subject="key", remedy="call `quarantine.attach` first")
+            raise Rejected(
+                "no key is attached to seal the message with", subject="key", remedy="call `quarantine.attach` first"
+            )
         ident = self.new_id() if id is None else id
         about = (digest, size, reference, reason, milliseconds(lifetime), self._host.name)
         content = Content(to_ident(ident), envelope.values(), *about)
@@ -690,7 +692,7 @@ class Quarantine:
         """Release a message and return (outcome, detail) instead of raising an error."""
         try:
             if not malware and self.is_malware(id):
-                return "malware", "a filter calls it malware"
+                return "malware", "a filter flagged it as malware"
             return "delivered", self.release(id, number, author=author).detail
         except OutcomeUnknown as error:
             return "unknown", str(error)

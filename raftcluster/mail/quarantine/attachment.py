@@ -58,7 +58,7 @@ class Attachment:
     def missing(self) -> Rejected:
         """Return the error for a call that needs a function which is not attached."""
         return Rejected(
-            "this node has no quarantine: nothing is attached that reads or delivers messages",
+            "this node has no quarantine: no functions for reading or delivering messages are attached",
             subject=self._host.name,
             remedy="use a node that runs with `serve --quarantine`, or whose program has called `quarantine.attach`",
         )
@@ -67,9 +67,9 @@ class Attachment:
         """Raise `Tampered` unless the record was sealed with one of the keys."""
         if not message.content.is_sealed(message.seal, self.keys):
             raise Tampered(
-                "the record's seal does not fit: it is not what was captured, or was sealed with another key",
+                "the record's seal does not match: it is not what was captured, or was sealed with another key",
                 subject=message.content.id.hex(),
-                remedy="attach the key of the node that captured it, else do not trust this node's tables",
+                remedy="attach the key of the node that captured it; otherwise, do not trust this node's tables",
             )
 
     def read_body(self, content: Content) -> bytes:
@@ -80,7 +80,7 @@ class Attachment:
                 body = file.read(content.size + 1)
         except OSError as error:
             raise DeliveryFailed(
-                f"the product cannot read the message: {error}", subject=content.reference, remedy="see to its store"
+                f"cannot read the message: {error}", subject=content.reference, remedy="check the message store"
             ) from error
         if len(body) != content.size or hashlib.sha256(body).digest() != content.digest:
             raise Tampered("the message is not what was captured", subject=content.reference, remedy="do not trust it")

@@ -19,8 +19,8 @@ EVENT_KINDS: Final = (
         "info",
         "held message {message_id}: a release to recipient {number}, {recipient}, has begun, "
         "by {author} at {origin}, {changed}",
-        "The release of a held message to one recipient has begun. The result is another event; "
-        "there is none if the node crashes.",
+        "The release of a held message to one recipient has started. Another event reports the result, "
+        "unless the node crashes.",
     ),
     EventKind(
         "5acf7765-76a0-4df7-8c71-bfa6cf330424",
@@ -28,8 +28,8 @@ EVENT_KINDS: Final = (
         "notice",
         "held message {message_id} was handed to Postfix for recipient {number}, {recipient}, "
         "released by {author} at {origin}, {changed}: {detail}",
-        "A held message was handed to Postfix for a recipient. `deliveries` counts how often. "
-        "Whether it has arrived is in Postfix's log.",
+        "A held message was handed to Postfix for a recipient. `deliveries` counts the deliveries so far. "
+        "Postfix's log shows whether it arrived.",
         ("deliveries",),
     ),
     EventKind(
@@ -38,7 +38,7 @@ EVENT_KINDS: Final = (
         "warning",
         "held message {message_id} was not handed to Postfix for recipient {number}, {recipient}, "
         "released by {author} at {origin}, {changed}: {detail}",
-        "A release has failed. It can be repeated.",
+        "A release failed. It can be retried.",
     ),
     EventKind(
         "7c0f4be2-55d3-4a6e-9b17-e2a8c6d1f094",
@@ -46,15 +46,15 @@ EVENT_KINDS: Final = (
         "notice",
         "held message {message_id} is released again to recipient {number}, {recipient}, "
         "by {author} at {origin}, {changed}",
-        "A held message is released to a recipient for whom it was handed to Postfix before. "
-        "The events of a release follow.",
+        "A held message is being released again, although it was already handed to Postfix for this recipient. "
+        "The usual events of a release follow.",
     ),
     EventKind(
         "b94d27a1-0e6c-4f38-8a5b-3d71f9c2e860",
         "quarantine-exported",
         "notice",
         "held message {message_id} was exported with its body by {author} at {origin}, {changed}",
-        "An administrator was given a held message itself.",
+        "An administrator exported a held message, including its body.",
     ),
     EventKind(
         "333219ca-3a0e-4dfb-9f65-632974c20afd",

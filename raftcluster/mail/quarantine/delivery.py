@@ -175,9 +175,9 @@ def _deliver(
             raise smtplib.SMTPResponseException(code, text)
     except (OSError, smtplib.SMTPException) as error:
         raise OutcomeUnknown(
-            f"the server did not say whether it has accepted the message: {error}",
+            f"the server did not say whether it accepted the message: {error}",
             subject="smtp",
-            remedy="look into its log before you release it again",
+            remedy="check its log before you release it again",
         ) from error
     return _check_reply(250, code, text)
 

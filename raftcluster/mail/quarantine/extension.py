@@ -175,7 +175,7 @@ class QuarantineExtension(Extension, Perishable):
     def destroy_notes(self) -> Sequence[str]:
         if self.held_mail is None:
             return ()
-        return ["for you to do: take the quarantine's FILTER rule out of Postfix, or marked mail waits and bounces"]
+        return ["for you to do: remove the quarantine's FILTER rule from Postfix, or marked mail waits and bounces"]
 
     def streams(self) -> Mapping[str, StreamService]:
         if self.held_mail is None:

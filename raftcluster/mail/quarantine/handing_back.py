@@ -109,10 +109,10 @@ class HandingBack(Background):
         if is_up:
             return partial(self._deliver_through, peer, holder)
         raise DeliveryDeferred(
-            f"{holder} has held this mail and does not answer; its Postfix differs from this host's in "
+            f"{holder} held this mail and does not answer; its Postfix differs from this host's in "
             f"{', '.join(differing)}, so from here the mail could bounce or miss a filter",
             subject=holder,
-            remedy=f"release it when {holder} runs again, or risk that with `quarantine release ID NUMBER --alone`",
+            remedy=f"release it when {holder} is up again, or risk that with `quarantine release ID NUMBER --alone`",
         )
 
     def serve(self, stream: Stream) -> None:
@@ -182,7 +182,7 @@ class HandingBack(Background):
         except RaftclusterError as error:
             problem = f"the connection to {holder}, which delivers this mail, was lost: {error.message}"
             if may_be_delivered:
-                remedy = "look into Postfix's log there before you release it again"
+                remedy = "check Postfix's log there before you release it again"
                 raise OutcomeUnknown(problem, subject=holder, remedy=remedy) from error
             raise DeliveryDeferred(problem, subject=holder, remedy="release it again") from error
         outcome, text, remedy = answer

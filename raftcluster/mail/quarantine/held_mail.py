@@ -198,7 +198,7 @@ class HeldMail:
             (
                 "left to fetch",
                 tally.to_fetch,
-                "do not empty or replace any host yet; if the number does not fall, follow raftcluster status",
+                "do not empty or replace any host yet; if the number does not drop, follow `raftcluster status`",
             ),
             ("on no linked member", tally.away, "start the members that are down"),
             (

@@ -29,7 +29,7 @@ def to_ident(id: str) -> bytes:
         ident = b""
     if len(ident) != ID_BYTES:
         raise Rejected(
-            f"{id!r:.80} is no message's id", subject="id", remedy=f"{2 * ID_BYTES} hexadecimal digits, see `list`"
+            f"{id!r:.80} is not a message id", subject="id", remedy=f"{2 * ID_BYTES} hexadecimal digits, see `list`"
         )
     return ident
 

@@ -178,7 +178,7 @@ class IncomingMessage:
         try:
             self._buffer.seek(0)
             if self._buffer.readinto(message) != self.size:
-                raise OSError("the disk has not returned the whole message")
+                raise OSError("could not read the whole message back from the disk")
             yield message
         finally:
             message.clear()

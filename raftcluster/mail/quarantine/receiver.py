@@ -67,13 +67,13 @@ class LmtpReceiver:
         `probe` raises an error if `hold` would. It is called after a failure, until mail can be held again.
         """
         self._thread = SupervisedPart("raftcluster-lmtp").new_thread(self._run)
-        self._job = Job(Supervision.current().jobs, "the quarantine takes no mail", probe=self._probe)
+        self._job = Job(Supervision.current().jobs, "the quarantine is not accepting mail", probe=self._probe)
         self._probe_holding = probe
         self._closing = threading.Lock()
         self._intake = Intake(folder, self._job)
         found = sockets.addresses(address[0])
         if not found or not all(ipaddress.ip_address(each).is_loopback for each in found):
-            text = f"{sockets.text(address)} is no loopback address, and LMTP has no authentication"
+            text = f"{sockets.text(address)} is not a loopback address, and LMTP has no authentication"
             raise Rejected(text, subject="quarantine", remedy=f"give 127.0.0.1:{address[1]}")
         self._listener = sockets.listen(address, "--quarantine")
         self._hold = hold
@@ -231,14 +231,14 @@ class _Connection(LMTP):
             # Drain the reader completely, so that the bytes fed back below stay in order.
             block = await self._reader.read(sys.maxsize)
             if not block:
-                raise ConnectionResetError("the connection has ended within a message")
+                raise ConnectionResetError("the connection was closed in the middle of a message")
             message.append(decoder.decode(block))
         self._reader.feed_data(decoder.rest)
 
     async def _store(self, message: IncomingMessage) -> str:
         """Hold a completely received message, and return the LMTP reply."""
         if message.is_too_large:
-            text = f"the message has {message.size} bytes, and the quarantine takes {limits.QUARANTINE_MESSAGE_BYTES}"
+            text = f"the message has {message.size} bytes, but the limit is {limits.QUARANTINE_MESSAGE_BYTES}"
             return _refusal("552 5.3.4", text)
         if message.is_dropped:
             return _deferral(self._deferrals, "452 4.3.1", "the messages that are arriving at once are too large")

@@ -120,7 +120,7 @@ class Releaser:
         body = self._attachment.read_body(message.content)
         if (seconds := _boot_seconds() - begin) > QUARANTINE_READ_SECONDS:
             text = f"nothing was delivered: reading the message took {seconds:.0f} s, and the caller may have left"
-            raise Unavailable(text, subject=ident.hex(), remedy="see to its store, and release it again")
+            raise Unavailable(text, subject=ident.hex(), remedy="check the message store, and release it again")
         end = _boot_seconds() + claim * core_limits.LEASE_BELIEF  # No other node can claim it before this time.
         token = self._claim(command, deadline)
         try:
@@ -149,7 +149,7 @@ class Releaser:
             raise OutcomeUnknown(
                 f"nothing was delivered, but it may be claimed: {error.message}",
                 subject=error.subject,
-                remedy="release it again; if it is claimed, when the claim has ended",
+                remedy="release it again; if it is claimed, wait until the claim expires",
             ) from error
 
     def _finish(self, outcome: Sequence[Value], end: float) -> bool:
@@ -167,13 +167,13 @@ class Releaser:
                     continue
                 if outcome[3]:
                     raise OutcomeUnknown(
-                        f"the mail server has accepted it, but the cluster does not know it: {error.message}",
+                        f"the mail server accepted it, but the cluster has not confirmed the outcome: {error.message}",
                         subject=outcome[0].hex(),
                         remedy="do not release it again: that would deliver it again",
                     ) from error
                 return True
             except (ClaimLost, UnknownMessage) as error:
-                log.warning("the outcome of a release is of no use any more: %s", error)
+                log.warning("the outcome of a release can no longer be recorded: %s", error)
                 return True
 
     def release_alone(self, id: str, number: int, author: str, again: bool) -> RecipientState:
@@ -217,7 +217,7 @@ class Releaser:
         try:
             return self._delivery_of(message)
         except DeliveryDeferred as error:
-            log.warning("%s; it is released here, as was asked", error.message)
+            log.warning("%s; releasing it from this host, as requested", error.message)
             assert self._attachment.deliver is not None
             return self._attachment.deliver
 
@@ -260,9 +260,9 @@ def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
     """
     if release.state == "claimed":
         raise Claimed(
-            f"{release.node} has begun a release to recipient {release.number}, whose outcome is not known here",
+            f"{release.node} started a release to recipient {release.number}, whose outcome is not known here",
             subject=message.content.id.hex(),
-            remedy="look into the mail server's log there; if it has not arrived, release it with --alone --again",
+            remedy="check the mail server's log there; if it has not arrived, release it with --alone --again",
         )
     check_claimable(message, release, now)
 

@@ -90,7 +90,7 @@ class StoreRoom(Background):
             yield
         except QuarantineFull as error:
             if needed > self._store.limit:
-                error.remedy = "raise --quarantine-size, which is less than this one message"
+                error.remedy = "raise --quarantine-size, which is smaller than this message"
             self._refused_at_size = self._store.size
             self._refused_bytes = needed
             self._refusal = f"marked mail waits in Postfix's queue: {error}"

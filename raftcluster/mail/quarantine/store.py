@@ -107,7 +107,7 @@ class MessageStore:
             raise QuarantineFull(text, subject="quarantine", remedy=SIZE_REMEDY)
         free = shutil.disk_usage(self.folder).free
         if free - growth < QUARANTINE_RESERVE_BYTES:
-            text = f"the quarantine leaves the disk's last {free} bytes to the node"
+            text = f"the disk's last {free} free bytes are reserved for the node"
             raise QuarantineFull(text, subject="quarantine", remedy="free disk space")
 
     def put(self, ident: str, message: bytes | bytearray) -> None:

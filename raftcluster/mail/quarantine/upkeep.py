@@ -38,7 +38,7 @@ def check_ids(ids: Sequence[str], advice: str = "") -> None:
     for each in ids:
         if not _ID.fullmatch(each):
             raise Rejected(
-                f"{each!r:.80} is no message's id, so nothing was done",
+                f"{each!r:.80} is not a message id, so nothing was done",
                 subject="id",
                 remedy=f"{ID_DIGITS} hexadecimal digits, see `list`{advice}",
             )

@@ -189,7 +189,7 @@ def test_mail_of_the_backup_mx_is_released_through_it_unless_that_is_waived(worl
     with pytest.raises(RaftclusterError, match="at mx2, cannot connect"):
         world.release(ids, 1)
     world.nodes[2].stop()
-    with pytest.raises(RaftclusterError, match=r"mx2 has held this mail .* virtual_alias_maps"):
+    with pytest.raises(RaftclusterError, match=r"mx2 held this mail .* virtual_alias_maps"):
         world.quarantine(1).release(ids[0], 1)
     world.quarantine(1).release_alone(urgent_ids[0], 1)
     world.wait_for_queues()

@@ -233,7 +233,7 @@ def test_put_warns_if_postfix_would_miss_a_pattern_file(site: SharingNodes, tool
     patterns, changed = f"cidr:{site.folder}/mx0/c.cidr", f"hash:{site.folder}/mx0/changed"
     (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}\n")
     assert "postscreen_access_list lacks the table" in site.out("files", "put", "c.cidr", "-", given=ANN)
-    assert "c.cidr acts only after a reload" in site.out("files", "list")
+    assert "c.cidr applies only after a reload" in site.out("files", "list")
     main_cf = f"default_database_type = hash\nmine = {patterns}\npostscreen_access_list = {patterns}, {changed}\n"
     (tools / "postconf-x").write_text(main_cf)
     assert "lacks" not in site.out("files", "put", "c.cidr", "-", given=BEN)
@@ -284,7 +284,7 @@ def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: SharingNodes, m
     (draft,) = site.folder.glob("*-r.table")
     assert (refused.returncode, draft.read_text()) == (4, ANN + BEN + BEN)
     assert f"your text is in {draft}" in refused.stderr
-    assert "was changed meanwhile" in refused.stderr
+    assert "was changed in the meantime" in refused.stderr
     assert site.out("files", "get", "r.table") == ANN + EVE
 
 
@@ -305,7 +305,7 @@ def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatc
     monkeypatch.setattr(writer, "sync_directory", lambda folder: thawed.wait(60))
     try:
         site.cluster[0].files.put("r.txt", ANN)
-        eventually(lambda: f"a write to {site.folder / 'mx0'} has not ended" in health().summary)
+        eventually(lambda: f"a write to {site.folder / 'mx0'} has not finished" in health().summary)
         assert health().level == "warning"
     finally:
         thawed.set()

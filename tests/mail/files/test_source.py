@@ -27,8 +27,8 @@ FIRST = {"table": "ann@example.org OK\n", "cidr": "192.0.2.0/24 OK\n", "pcre": "
         ("table", "ben@example.org;REJECT gone", "semicolon"),
         ("table", "<ben@example.org> OK", "angle brackets"),
         ("table", "SMTP:ben@example.org OK", "prefix"),
-        ("table", "ben@example.org\u200b OK", "unseen"),
-        ("table", "ben@example.org\xa0REJECT gone", "unseen"),
+        ("table", "ben@example.org\u200b OK", "invisible"),
+        ("table", "ben@example.org\xa0REJECT gone", "invisible"),
         ("table", "/^ben@/ OK", "is a pattern"),
         ("table", "198.51.100.0/24 OK", "is a network"),
         ("table", "*.example.net OK", "wildcard"),
@@ -71,7 +71,7 @@ def test_keys_that_vanish_are_guarded_though_the_lines_are_as_many() -> None:
 
 def test_a_duplicate_becomes_a_comment_unless_it_contradicts() -> None:
     assert prepare("a.table", b"a b c\nA b\n  c\nd e\n") == "a b c\n# duplicate: A b\n# duplicate: c\nd e\n"
-    with pytest.raises(Rejected, match="line 3: the key 'A' has another value in line 1"):
+    with pytest.raises(Rejected, match="line 3: the key 'A' has a different value in line 1"):
         prepare("a.table", b"a OK\n\nA REJECT\n")
     assert prepare("a.table", b"a OK\nA REJECT\n", force=True) == "a OK\n# duplicate: A REJECT\n"
 

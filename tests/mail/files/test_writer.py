@@ -58,7 +58,7 @@ def test_a_table_as_people_save_it_is_the_clean_one(saved: bytes) -> None:
 
 
 def test_an_index_and_a_large_text_are_refused() -> None:
-    with pytest.raises(Rejected, match="is no text"):
+    with pytest.raises(Rejected, match="is not a text file"):
         clean("a.table", bytes(12) + b"\x61\x15\x06\0" + bytes(500))
     with pytest.raises(Rejected, match="when compressed"):
         pack("a.table", Random(SEED).randbytes(content.FILE_PACKED_BYTES).hex())
@@ -86,11 +86,11 @@ def test_nothing_is_made_without_a_file(folder: Path) -> None:
     [
         ("a.table", OTHER + "ann\nben\n", "a.table, line 2: expected format: key whitespace value, and 1 more"),
         ("a.cidr", "192.0.2.1\n", "a.cidr, line 1"),
-        ("a.table", b"not compressed", "holds no text"),
-        ("a.table", zlib.compress(TABLE.encode())[:-5], "holds no text"),
+        ("a.table", b"not compressed", "does not contain text"),
+        ("a.table", zlib.compress(TABLE.encode())[:-5], "does not contain text"),
         ("a.table", zlib.compress(b"\n" * (files_limits.FILE_BYTES + 1), 1), "at most 32 MiB"),
-        ("a.table", [1], "holds no text"),
-        ("a.table", None, "holds no text"),
+        ("a.table", [1], "does not contain text"),
+        ("a.table", None, "does not contain text"),
     ],
     ids=["lines", "pattern", "bytes", "cut", "large", "list", "null"],
 )
@@ -105,7 +105,7 @@ def test_a_bad_file_replaces_nothing_and_others_are_written(folder: Path, name: 
 
 @pytest.mark.parametrize("name", ["a.table.db", "a.db", "changed", "../a.txt", "b/a.txt", ".txt", "-a.table", "a"])
 def test_other_names_are_not_written(folder: Path, name: str) -> None:
-    assert "is no name of a shared file" in problems(Writer(folder), {name: TABLE})[name]
+    assert "is not a valid name for a shared file" in problems(Writer(folder), {name: TABLE})[name]
     assert not inodes(folder)
     assert sorted(inodes(folder.parent)) == ["bin", "shared"]
 
@@ -163,7 +163,7 @@ def test_a_host_without_postfix_writes_only_plain_files(folder: Path, tools: Pat
     (tools / "postmap").unlink()
     (tools / "postconf").unlink()
     assert problems(Writer(folder), {"a.table": TABLE, "b.txt": OTHER}) == {
-        "a.table": "postmap is not installed (install Postfix; only files that end in .txt do without it)"
+        "a.table": "postmap is not installed (install Postfix; only files that end in .txt work without it)"
     }
     assert (folder / "b.txt").read_text() == OTHER
     assert not (folder / "a.table").exists()

@@ -98,8 +98,8 @@ def test_invalid_utf8_is_escaped() -> None:
     ("data", "words"),
     [
         (b"\n", "an empty request"),
-        (b"GET / HTTP/1.1\r\n", "no name=value line"),
-        (b"=x\n\n", "no name=value line"),
+        (b"GET / HTTP/1.1\r\n", "not a name=value line"),
+        (b"=x\n\n", "not a name=value line"),
         (b"a=" + b"x" * protocol.POLICY_LINE_BYTES + b"\n\n", "a line longer"),
         (b"x" * (protocol.POLICY_LINE_BYTES + 1), "a line longer"),
         (b"a=b\n" * (protocol.POLICY_ATTRIBUTES + 1), "attributes"),

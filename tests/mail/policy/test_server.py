@@ -348,7 +348,7 @@ def test_an_endless_request_is_disconnected(host: LocalHost, serve: Serve, caplo
 
         eventually(trickled)
         assert idle.ask().startswith("DEFER_IF_PERMIT")  # no request under way, so nothing was late
-    assert "does not end its request" in caplog.text
+    assert "did not finish its request" in caplog.text
 
 
 def test_an_idle_client_is_disconnected(host: LocalHost, serve: Serve) -> None:

@@ -95,4 +95,4 @@ def test_the_case_of_a_value_does_not_decide_whether_a_port_demands_tls(option, 
     site = PostfixDirectory(tmp_path, "")
     site.set_up(*QUARANTINE)
     site.run(f"postconf -c . -P {PORT}/{option}")
-    assert ("demands TLS" in site.command("check", *QUARANTINE).stdout) == demands_tls
+    assert ("requires TLS" in site.command("check", *QUARANTINE).stdout) == demands_tls

@@ -89,4 +89,4 @@ def test_the_check_never_advises_to_remove_the_guard(tmp_path):
     master = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}"
     said = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
     assert f"Keep {BARRIER}, which the outgoing check needs. Put `{PARTNERS}` before it." in said
-    assert "take it out" not in said
+    assert "remove it" not in said

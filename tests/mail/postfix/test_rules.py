@@ -299,8 +299,8 @@ def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):
         tmp_path, f"smtpd_peername_lookup = no\n{RECIPIENTS} = {OWN_CLIENTS}, check_client_access {table}, {ASK}"
     )
     seen, unjudged = site.command("check", *POLICY).stdout.split("Not judged:")
-    assert f"smtp/inet asks the policy server in {RECIPIENTS}" in seen and "large providers wait" in seen
-    assert f"{table} was not read" in unjudged and "Postfix does not run" in unjudged
+    assert f"smtp/inet asks the policy server in {RECIPIENTS}" in seen and "large providers are delayed" in seen
+    assert f"{table} was not read" in unjudged and "Postfix is not running" in unjudged
 
 
 def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
@@ -314,7 +314,7 @@ def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
         .stdout
     )
     assert "2525/inet lets clients relay" in said
-    assert "also acts at submission/inet" in said
+    assert "also applies at submission/inet" in said
     assert "never scanned" in said
 
 

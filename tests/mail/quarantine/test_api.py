@@ -203,7 +203,7 @@ def test_an_altered_record_is_not_released(host: LocalHost, product: Product, fi
     else:
         kept[field] = kept[field] + 1 if isinstance(kept[field], int) else kept[field] + "x"
     rows[key] = codec.pack(kept)
-    with pytest.raises(Tampered, match="seal does not fit"):
+    with pytest.raises(Tampered, match="seal does not match"):
         product.quarantine.release(ident, 1)
     assert product.quarantine.show(ident).intact is False
     assert product.delivered == []
@@ -277,7 +277,7 @@ def test_unknown_ids_and_recipients_are_named(product: Product) -> None:
         with pytest.raises(NoSuchRecipient, match="recipients 1 to 2"):
             product.quarantine.release(ident, number)
     for wrong in ("", "xyz", ident + "00", None):
-        with pytest.raises(Rejected, match="no message's id"):
+        with pytest.raises(Rejected, match="not a message id"):
             product.quarantine.show(wrong)  # type: ignore[arg-type]
     with pytest.raises(Rejected, match="a claim lasts"):
         product.quarantine.release(ident, 1, claim=0.0)
@@ -310,7 +310,7 @@ def test_missing_keys_and_deliveries_are_named(host: LocalHost) -> None:
     bare.attach(KEY)
     ident = bare.capture(envelope(), **about())
     assert Quarantine(host).show(ident).intact is None
-    with pytest.raises(Rejected, match="reads or delivers"):
+    with pytest.raises(Rejected, match="reading or delivering"):
         bare.release(ident, 1)
 
 
@@ -369,7 +369,7 @@ def test_an_outcome_that_is_never_committed_raises_outcome_unknown(host: LocalHo
         return "250 taken"
 
     product.on_delivery = no_quorum
-    with pytest.raises(OutcomeUnknown, match="the mail server has accepted it, but the cluster does not know it"):
+    with pytest.raises(OutcomeUnknown, match="the mail server accepted it, but the cluster has not confirmed"):
         product.quarantine.release(ident, 1)
     host.failure = None
     assert product.quarantine.show(ident).recipients[0].state == "claimed"

@@ -131,7 +131,7 @@ def test_captured_messages_survive_the_loss_of_the_quorum(cluster: Cluster, serv
     assert cluster.nodes[2].quarantine.discard(ident)
     with pytest.raises(UnknownMessage):
         cluster.nodes[0].quarantine.show(ident, consistency="linearizable")
-    with pytest.raises(Rejected, match="nothing is attached"):
+    with pytest.raises(Rejected, match="no functions for reading"):
         cluster.nodes[0].quarantine.release(ident, 1)
 
 

@@ -254,7 +254,7 @@ def test_bad_options_are_refused_and_a_stop_closes_connections(host: Host) -> No
         client.noop()
     (port,) = free_ports(1)
     for settings, text in (
-        ({"quarantine": "0.0.0.0:0"}, "no loopback address"),
+        ({"quarantine": "0.0.0.0:0"}, "not a loopback address"),
         ({"quarantine": f"127.0.0.1:{port}", "release": f"127.0.0.1:{port}"}, "not the quarantine's"),
     ):
         with pytest.raises(Rejected, match=text):

@@ -77,7 +77,7 @@ def test_no_message_is_given_unless_the_act_is_recorded(host: Host, monkeypatch:
     client = Client(host.path / "control.sock")
     with pytest.raises(UnknownMessage):
         client.quarantine.export("00" * 16)
-    with pytest.raises(Rejected, match="no message's id"):
+    with pytest.raises(Rejected, match="not a message id"):
         client.quarantine.export("7")
     monkeypatch.setattr("raftcluster.mail.quarantine.api.propose", failing(Unavailable("no quorum")))
     with pytest.raises(Unavailable):

@@ -128,7 +128,7 @@ def test_a_slip_among_the_arguments_releases_and_discards_nothing(host: Host) ->
     assert host.server.taken == []
 
     done = run(host.path, "quarantine", "discard", held, held[:8])
-    assert f"'{held[:8]}' is no message's id" in done.stderr
+    assert f"'{held[:8]}' is not a message id" in done.stderr
     assert "Continue?" not in done.stderr
     assert host.listed() == [held]
 

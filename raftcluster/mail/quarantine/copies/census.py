@@ -200,13 +200,13 @@ class Census:
         try:
             return ask_for_states(self._links, peer, contents)
         except RaftclusterError as error:
-            log.debug("%s has not said which messages it has intact: %s", self._links.label(peer), error)
+            log.debug("%s did not report which of its messages are intact: %s", self._links.label(peer), error)
             return None
 
 
 def _to_key(ident: str) -> bytes:
     if not is_id(str(ident).lower()):
-        raise Rejected(f"{ident!r:.80} is no message's id", subject="id", remedy="see `raftcluster quarantine list`")
+        raise Rejected(f"{ident!r:.80} is not a message id", subject="id", remedy="see `raftcluster quarantine list`")
     return bytes.fromhex(ident)
 
 

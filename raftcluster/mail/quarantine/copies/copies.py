@@ -200,7 +200,7 @@ class Copies(Background):
             raise Unavailable(
                 f"the message is neither on this host nor on a member that answers: {failures[0].message}",
                 subject=ident,
-                remedy="try again; if this lasts, follow raftcluster status",
+                remedy="try again; if this persists, follow the advice of `raftcluster status`",
             )
         if silent:
             raise Unavailable(
@@ -208,10 +208,10 @@ class Copies(Background):
                 subject=ident,
                 remedy=f"start {' and '.join(sorted(map(self._links.label, silent)))}, and try again",
             )
-        remedy = "put a saved copy of its file into the folder quarantine of a host, or else discard it"
+        remedy = "put a saved copy of its file into a host's quarantine folder, or else discard it"
         if self.processes().keys() - self.sources().keys():
-            remedy = f"if a member that runs without --quarantine has its file, start it with that; or {remedy}"
-        raise MessageLost("the message is lost: no host has an intact file of it", subject=ident, remedy=remedy)
+            remedy = f"if a member that runs without --quarantine has its file, start it with that option; or {remedy}"
+        raise MessageLost("the message is lost: no host has an intact copy", subject=ident, remedy=remedy)
 
     def check(self, ident: str, digest: bytes) -> FileState:
         """Read this host's file of a message and return its state. Schedule a repair if it is damaged or deleted."""
@@ -311,7 +311,7 @@ class Copies(Background):
         try:
             self._round()
         except RaftclusterError as error:
-            log.debug("the copies of held messages have to wait: %s", error)
+            log.debug("copying of held messages is postponed: %s", error)
             self._closed.wait(QUARANTINE_RETRY_SECONDS)  # New records do not shorten this pause.
         return QUARANTINE_RETRY_SECONDS
 

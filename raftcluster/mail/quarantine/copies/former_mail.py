@@ -93,7 +93,7 @@ class FormerMail(Background):
         found = (
             f"{self._folder} has mail that was held after the state from which this cluster was restored or recovered; "
             "it cannot be released, and this host cannot rule out that Postfix has sent some of it again or still will "
-            "(deliver what is wanted with `sendmail -i RECIPIENT < FILE`, and delete the files; "
+            "(deliver the messages you want with `sendmail -i RECIPIENT < FILE`, and delete the files; "
             "a file ID.envelope, if there is one, names the sender and the recipients)"
         )
         text = self._failure or (found if self._has_files else "")
@@ -109,7 +109,7 @@ class FormerMail(Background):
         try:
             self._set_aside()
         except RaftclusterError as error:
-            log.debug("the search for mail of a former cluster has to wait: %s", error)
+            log.debug("the search for mail of a former cluster is postponed: %s", error)
         except OSError as error:
             self._failure = f"mail of a former cluster cannot be moved to {self._folder}: {error} (check the disk)"
         else:
@@ -180,7 +180,7 @@ class FormerMail(Background):
             return saved
         joined = {member.node_id: member.joined_at for member in node.members.list()}
         if node.id not in joined:
-            raise Unavailable("this node is no member yet", subject=node.name)
+            raise Unavailable("this node is not a member yet", subject=node.name)
         founded_at = min(joined.values())
         newest = query(partial(_read_newest_before, id_at(founded_at)))
         # Cluster time may still be held back at the date of an old backup, while the former cluster's time kept up with

@@ -88,7 +88,9 @@ class OnlyCopies(Background):
         self._is_stopping = True
         self._wake.set()
         if not self._handed_over.wait(HAND_OVER_SECONDS):
-            log.warning("this host stops with held messages that no other host is known to have; they stay on its disk")
+            log.warning(
+                "stopping with held messages that no other host is known to have; they stay on this host's disk"
+            )
 
     def close(self) -> None:
         """Stop the thread and unblock `hand_over`. Idempotent."""
@@ -140,7 +142,7 @@ class OnlyCopies(Background):
             try:
                 self._ask(peer, group, self._held_by.setdefault((peer, process), IdSet()))
             except RaftclusterError as error:
-                log.debug("a member has not said which messages it has: %s", error)
+                log.debug("a member did not report which messages it has: %s", error)
         for ids in group.batches(_IDS_PER_REQUEST):
             group.remove({*ids} - {*filter(self._store.has_noted, self._copies.recorded(ids))})
 

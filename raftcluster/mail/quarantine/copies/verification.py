@@ -82,7 +82,7 @@ def _count(census: Census, end: float) -> Generator[str, None, dict[str, Any]]:
         if time.monotonic() >= end:
             unfinished = "the time limit has passed"
         elif time.monotonic() >= next_progress:
-            yield f"{totals['messages']} held messages are checked"
+            yield f"{totals['messages']} held messages checked"
             next_progress = time.monotonic() + _PROGRESS_SECONDS
     return {
         **totals,
@@ -99,17 +99,19 @@ def _error(mail: Mapping[str, Any]) -> RaftclusterError | None:
         return Damaged(
             f"held messages of which no host has an intact copy: {mail['lost']}",
             subject="quarantine",
-            remedy="start the host that took them with --quarantine, or put saved files back into the folder "
-            "quarantine of a host, or else discard them",
+            remedy="start the host that received them with --quarantine, or put saved files back into a host's "
+            "quarantine folder, or else discard them",
         )
     if mail["damaged"]:
         names = ", ".join(sorted(mail["damaged"]))
-        remedy = "such a host now fetches intact copies; check its disk, and verify again"
+        remedy = "each affected host is now fetching intact copies; check its disk, and verify again"
         return Damaged(f"files of held messages on {names}", subject=names, remedy=remedy)
     if mail["unfinished"]:
         text = f"only {mail['messages']} held messages were checked: {mail['unfinished']}"
-        return Unavailable(text, subject="quarantine", remedy="verify again, if need be with a longer --within")
+        return Unavailable(text, subject="quarantine", remedy="verify again, if necessary with a longer --within")
     if mail["silent"]:
         names = ", ".join(mail["silent"])
-        return Unavailable(f"no answer about held mail from {names}", subject=names, remedy="ask again when all are up")
+        return Unavailable(
+            f"no answer about held mail from {names}", subject=names, remedy="try again when all members are up"
+        )
     return None

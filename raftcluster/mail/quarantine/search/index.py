@@ -225,7 +225,7 @@ class SearchIndex(Background):
         """Return whether the index may grow. As with the messages, a disk reserve is left for the Raft log."""
         is_disk_full = shutil.disk_usage(self._folder).free < store.QUARANTINE_RESERVE_BYTES
         if is_disk_full and not self._is_disk_full:
-            log.warning("the search index of held mail cannot grow, so searches get slow: free disk space")
+            log.warning("the search index of held mail cannot grow, so searches will be slow: free disk space")
         self._is_disk_full = is_disk_full
         return not is_disk_full
 
@@ -265,7 +265,7 @@ class SearchIndex(Background):
         except (sqlite3.Error, OSError) as error:
             with self._changing:
                 if file is self._file and not self._closed.is_set():
-                    log.warning("the search index in %s is rebuilt: %s", self._folder, error)
+                    log.warning("rebuilding the search index in %s: %s", self._folder, error)
                     self._file = None
                     self._is_surveyed = False
                     self.is_complete = False

@@ -145,13 +145,13 @@ class IndexFile:
         if version == 0:
             self._database.executescript(_SCHEMA)
         elif version != _VERSION:
-            raise sqlite3.DatabaseError("another version of raftcluster has written the file")
+            raise sqlite3.DatabaseError("the file was written by another version of raftcluster")
 
     def _entries(self, condition: str, parameters: Any) -> dict[bytes, IndexEntry]:
         entries = {}
         for *fields, checksum in self._select(f"SELECT * FROM entries WHERE {condition}", parameters):
             if _checksum(fields) != checksum:
-                raise sqlite3.DatabaseError("an entry differs from its checksum")
+                raise sqlite3.DatabaseError("an entry does not match its checksum")
             entry = IndexEntry(*fields)
             entries[entry.id] = entry
         return entries

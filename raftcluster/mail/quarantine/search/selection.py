@@ -58,7 +58,7 @@ class AddressPattern:
     def __init__(self, given: str, name: str) -> None:
         """Parse `given`. If it is not a valid pattern, raise `Rejected`, naming the parameter `name`."""
         if type(given) is not str:
-            raise invalid(name, given, "give the address as text")
+            raise invalid(name, given, "give the address as a string")
         is_address = "@" in given and not given.endswith("@") and "*" not in given
         if not (is_address or given == "" or (given, name) == (NULL_SENDER, "sender")):
             raise invalid(name, given, "give a whole address, or a whole domain as @example.org; a part is not enough")

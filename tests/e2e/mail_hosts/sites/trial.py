@@ -242,7 +242,7 @@ class Trial:
             except Refusal:
                 continue
             if not primary.start():
-                assert "Postfix does not run" in self.world.command(primary, "check", *self.options).stdout
+                assert "Postfix is not running" in self.world.command(primary, "check", *self.options).stdout
             elif not self.findings():
                 after = self.observe([self.outsider], self.before)
                 self.judge_replies(after)
