@@ -11,7 +11,7 @@ error's `subject` names what it is about, and its `remedy` suggests a fix.
 from __future__ import annotations
 
 SAME_ID = "ask again with the same request id"
-"""The standard remedy for an `OutcomeUnknown`."""
+"""The standard remedy for an `OutcomeUnknown`. Do not reword it: released CLIs look for this text and replace it."""
 
 
 class RaftclusterError(Exception):
