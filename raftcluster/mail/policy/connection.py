@@ -108,7 +108,7 @@ class PolicyConnection:
         """Return why the client should be disconnected for exceeding a timeout, or None if it has exceeded none."""
         waited = now - self._since
         if len(self.unsent) > POLICY_UNSENT_BYTES and waited > request_seconds:
-            return "does not read its answers"
+            return "is not reading its answers"
         if not self.is_checking and self._parser is not None and waited > request_seconds:
             return "did not finish its request"
         return "is idle" if waited > idle_seconds else None

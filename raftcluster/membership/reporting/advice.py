@@ -52,7 +52,7 @@ class MemberStanding(Enum):
     FULL = "runs, but cannot write to its disk"
     MOVED = "has a new address that the other members do not know"
     EMPTY = "runs, but has lost its data"
-    DAMAGED = "has data that is damaged or was put back to an earlier state"
+    DAMAGED = "has data that is damaged or was rolled back to an earlier state"
     UNACCEPTED = "may have no key that the other members accept"
     FORKED = "runs, but has another version of the data"
     FOREIGN = "runs another cluster"

@@ -13,7 +13,7 @@ def test_a_client_that_does_not_read_its_answers_is_not_read():
     connection.data_received(REQUEST * 3, 0.0)
     assert connection.events() == EPOLLIN | EPOLLOUT
     connection.data_received(REQUEST, 0.0)
-    assert connection.overdue(6.0, 600.0, 5.0) == "does not read its answers"
+    assert connection.overdue(6.0, 600.0, 5.0) == "is not reading its answers"
     for _ in range(4):
         assert (connection.unsent.count(b"action="), connection.events()) == (1, EPOLLOUT)
         connection.data_sent(len(connection.unsent), 0.0)

@@ -319,7 +319,7 @@ class ListIndexer(Background):
 
     def _abort_if_closed(self, expressions: int) -> None:
         if self._closed.is_set():
-            raise Unavailable("the node is stopping", subject="greylist lists", remedy="ask another node")
+            raise Unavailable("the node is stopping", subject="greylist lists", remedy="try another node")
 
 
 def _abort_if_too_many(expressions: int) -> None:
