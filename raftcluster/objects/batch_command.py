@@ -39,7 +39,7 @@ COMMAND_CALLS: Final = 1_024
 COMMAND_BYTES: Final = limits.OPERATION_BYTES // 2
 """Maximum total size of the arguments in a command with several calls."""
 CALL_BYTES: Final = 32
-"""Minimum size per call, to which a command is padded, so that a log entry's size bounds its number of calls."""
+"""A command is padded to at least this many bytes per call, so that a log entry's size bounds its number of calls."""
 OUTCOME_BYTES: Final = limits.RESULT_BYTES - 32
 """Maximum total size of the outcomes in a result, which leaves room for the enclosing containers.
 
@@ -114,7 +114,7 @@ def add_defaults(command: Value, defaults: Arguments) -> None:
 
 
 def _well_formed(groups: list[Value]) -> Iterator[tuple[int, dict[str, list[Value]]]]:
-    """Yield the groups, stopping at the first one that is malformed or exceeds `COMMAND_CALLS`."""
+    """Yield the groups, stopping at the first one that is malformed or would bring the total above `COMMAND_CALLS`."""
     room = COMMAND_CALLS
     for group in groups:
         if type(group) is not list or len(group) != 2:
@@ -139,7 +139,8 @@ class BatchExecution:
     def __init__(self, method: Signature, kind: type, attributes: dict[str, Any], tables: Any) -> None:
         """Prepare to call `method` on instances of `kind` that have the given `attributes`.
 
-        `tables` are the ones passed to `apply`, which can undo their latest writes: see `storage.overlay.TableWriter`.
+        `tables` are the tables that were passed to `apply`. They can undo their latest writes: see
+        `storage.overlay.TableWriter`.
         """
         self._method = method
         self._kind = kind

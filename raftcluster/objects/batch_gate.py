@@ -89,8 +89,8 @@ class BatchGate:
     def _handle_failure(self, error: RaftclusterError) -> bool:
         """Handle a failed attempt to enable the feature, and return whether any batches are still held.
 
-        After `feature-missing`, only the batches that would miss their deadline in another attempt fail. After any
-        other `error`, all do.
+        After `feature-missing`, a batch fails only if its deadline leaves no time for another attempt. After any other
+        `error`, all held batches fail.
         """
         is_missing = error.code == "feature-missing"
         next_attempt_end = time.monotonic() + ATTEMPT_SECONDS

@@ -3,8 +3,9 @@
 `upgrade=` converts a value when it is read from a row. A value passed between the two versions as an argument or a
 result would be converted twice, or never. In addition, a command must not run if its caller could not read the result.
 
-The node may not have the caller's class, so a handle sends its method's `MethodTypes` along with each call, and the
-node compares them with those of the running class. They never enter the log.
+The node may not have the caller's class, so a handle sends its method's `MethodTypes` along with the call, and the node
+compares them with those of the running class. They never enter the log. A command needs no such check if the node has
+only the caller's version of the class.
 
 This module is pure: it uses no clock and does no input or output.
 """

@@ -60,7 +60,10 @@ class Catalog:
         return Catalog() if row is None else _CATALOG.decode(unpack(row))
 
     def add(self, announcement: Announcement, tables: Tables) -> None:
-        """Record the announcement, enable the signatures that all members now share, and store the catalog."""
+        """Record the announcement, enable the signatures that all members now share, and store the catalog.
+
+        An announcement is ignored if it lacks a signature that is already enabled for one of its versions.
+        """
         if not self._is_compatible(announcement):
             return  # The announcing node stops. Ignoring its announcement allows it to be downgraded again.
         if announcement.revision >= self.revision:  # An older list could lack a member that has joined meanwhile.
@@ -76,9 +79,9 @@ class Catalog:
     def usable(self, version: int) -> Signatures | None:
         """Return the signatures that may be used in this version of the class.
 
-        Normally those are the enabled ones. While some members have not announced the version, they are the ones that
-        the other members have in common. Before the first announcement the result is None. Only release 0.2 nodes send
-        commands that early; see the `screening` module.
+        Normally those are the enabled ones. Until all members have announced the version, they are the ones that its
+        announcements so far have in common. If no member has announced the version, the result is None. Only release
+        0.2 nodes send commands that early; see the `screening` module.
         """
         return self.enabled[version] if version in self.enabled else self._common(version)
 

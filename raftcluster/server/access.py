@@ -3,11 +3,11 @@
 Each group has its own socket in the data directory, so the kernel checks group membership, and a group's clients cannot
 use up the owner's connections. Each `Call` names the right that it needs:
 
-    read      the state of the cluster, without mail addresses and configuration values
-    change    all other reads, and ordinary changes
-    no right  anything that could escalate to the owner's rights: the keys below `local/`, which name files on the
-              host; invitations, certificates and backups; removing members or the cluster; and the bodies of
-              held mail
+* `read` allows reading the state of the cluster, without mail addresses and configuration values.
+* `change` also allows the other reads, and ordinary changes.
+* A call that names no right is closed to both groups. This covers anything that could escalate to the owner's rights:
+  changing the keys below `local/`, which name files on the host; managing invitations, certificates and backups;
+  removing members or the cluster; and reading the bodies of held mail.
 
 The keys in which raftcluster stores its own data need the same right as their dedicated calls; see `key_rights`.
 """
@@ -31,7 +31,10 @@ def group_socket(directory: Path, right: str) -> Path:
 
 
 def choose_socket(control: str) -> str:
-    """Return the most privileged socket that this process may open, falling back to the control socket."""
+    """Return the most privileged socket that this process may open, falling back to the control socket `control`.
+
+    A path whose file name is not `CONTROL` is returned unchanged.
+    """
     if Path(control).name != CONTROL:
         return control
     paths = [control, *(str(group_socket(Path(control).parent, right)) for right in RIGHTS)]

@@ -49,7 +49,7 @@ CALLS: Final = CallTable()
 
 
 class StatusWatch:
-    """An endless iterator that yields the result of `status()` at intervals of `every` seconds."""
+    """An endless iterator that yields the result of `status()` at intervals of `every` seconds (at least 0.1)."""
 
     def __init__(self, status: Callable[[], Value], every: float) -> None:
         self._status = status
@@ -233,7 +233,7 @@ class RemoteTokens(ApiPart):
 
     @CALLS.declared("tokens.list")
     def list(self) -> builtins.list[InvitationDict]:
-        """Return the open, used and revoked invitations, without their secrets."""
+        """Return the stored invitations, whether open, used, revoked or expired, without their secrets."""
 
     @CALLS.declared("tokens.revoke")
     @draws_one_id
@@ -260,7 +260,7 @@ class RemoteCerts(ApiPart):
 
     @CALLS.declared("certs.wait")
     def wait(self, number: int, *, seconds: float = 60.0) -> None:
-        """Wait until generation `number` is active. Raises an error if it was aborted."""
+        """Wait until generation `number`, or a later one, is active. Raises an error on an abort or a timeout."""
 
     @CALLS.declared("certs.progress", right="read")
     def progress(self, number: int) -> str:
@@ -346,7 +346,8 @@ class CoreClient(NodeApi):
 
         Returns:
             The secret `token`, and when it `expires`, in seconds since the epoch or None for never. A help desk token
-            also has an `id`. If it was issued without a quorum, it has no `id` and only this node accepts it.
+            also has an `id`. If the cluster could not store it, for lack of a quorum or because of a storage error, it
+            has no `id` and only this node accepts it.
 
         Raises:
             Rejected: An argument is invalid, or `desk` is given in a cluster without mail.
@@ -369,8 +370,8 @@ class CoreClient(NodeApi):
     def desk_links(self) -> list[DeskLinkDict]:
         """Return the valid help desk links, oldest first and without their secrets.
 
-        Each link has its `id`, the holder's `name`, its `author`, the time at which it was `issued` in milliseconds
-        since the epoch, and the time at which it `expires` in seconds.
+        Each link has its `id`, the holder's `name`, its `author`, and the times `issued` (in milliseconds since the
+        epoch) and `expires` (in seconds since the epoch).
         """
 
     @CALLS.declared("web.withdraw", links.withdraw, right="change")

@@ -111,7 +111,7 @@ def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Itera
 
 
 def _row(tables: ReadTables, table: str, key: bytes, *scan: Value) -> Value:
-    """Return one row for [table, key], and a list of rows for [table, start, stop, limit]."""
+    """Return the row of `key`. If `scan` is `(stop, limit)`, return up to `limit` rows from `key` to `stop` instead."""
     if not scan:
         return tables.get(table, key)
     stop, limit = scan
@@ -121,7 +121,10 @@ def _row(tables: ReadTables, table: str, key: bytes, *scan: Value) -> Value:
 
 
 def rows_asked(arguments: Value) -> int:
-    """Return the maximum number of rows that a client's "query" may read, or 0 for malformed arguments."""
+    """Return the maximum number of rows that a client's "query" call may read.
+
+    Returns 0 if the arguments have no list of reads, or more than `QUERY_READS` of them.
+    """
     match arguments:
         case {"reads": list(reads)} if len(reads) <= QUERY_READS:
             return sum(map(_rows_of_read, reads))

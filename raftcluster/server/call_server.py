@@ -6,11 +6,11 @@ One thread runs an asyncio loop that serves the connections. How a call is execu
   the tick thread through a mailbox, so hundreds can be pending without a thread each.
 * Reads and streams that have `Call.run_in_loop` run as tasks on the loop.
 * Every other call may block, so it runs in a small thread pool, under the client's request id (`once`). A worker that
-  loses its connection retries the call with the same id, and the call takes effect only once.
+  loses its connection retries a `repeatable` call with the same id, and the call's commands take effect only once.
 * Every other stream has its own thread for as long as its client is listening.
 
 A stream stays at most `limits.WORKER_WINDOW` items ahead of its client. Calls and streams for which no thread is free
-wait in a `CallQueue`.
+wait in a `CallQueue`, except that the control sockets refuse such streams immediately.
 
 A socket's permissions determine who may connect. Each `Call` specifies the sockets on which it is offered.
 """
@@ -85,9 +85,9 @@ UNSENT_BYTES: Final = 128 * limits.MIB
 Above it, clients that are not reading their answers are disconnected sooner.
 """
 QUEUE_SECONDS: Final = 100.0
-"""How long a call without a deadline waits for a thread. Shorter than the client's own timeout."""
+"""How long a call without a deadline waits for a thread. Shorter than the client's default timeout."""
 WORKER_THREADS: Final = 16
-"""Number of threads that execute calls."""
+"""Number of threads for each of the worker socket's two call queues: local reads, and all other calls."""
 WORKER_STREAMS: Final = 64
 """Maximum number of streams that run on their own threads, for all workers together.
 
@@ -135,10 +135,10 @@ class CallServer:
     frame_bytes = limits.WORKER_FRAME_BYTES
     """Maximum answer size for a client that has not identified its release."""
     streams = WORKER_STREAMS
-    """Maximum number of threaded streams for all clients together."""
+    """Maximum number of threaded streams for all clients together. The limit applies to each of two stream queues."""
     connections = WORKER_CONNECTIONS
     threads = WORKER_THREADS
-    """The number of threads that execute calls."""
+    """Number of threads for each of the two call queues: one for local reads, and one for all other calls."""
     _can_streams_wait = True
     _is_in_data_directory = True
 

@@ -49,14 +49,17 @@ from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, Refus
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0
-"""How long a worker may leave its answers unread once its socket buffer is full."""
+"""How long a client may leave its answers unread once its socket buffer is full.
+
+While unread answers use too much memory, `limits.PRESSED_SECONDS` applies instead.
+"""
 READ_BYTES: Final = 32 * limits.KIB
 """Maximum number of bytes read from one connection before the other connections get their turn.
 
 A frame that is longer than this counts toward `ARRIVING_BYTES`.
 """
 ARRIVING_BYTES: Final = 128 * limits.MIB
-"""Limit on the total size of the large frames being read. Further ones wait in their sockets."""
+"""Once the large frames being read reach this total size, further ones wait in their sockets."""
 BEGUN_SECONDS: Final = 1.0
 """Minimum interval between BEGUN messages, which report the node's applied index to a worker that is making changes.
 

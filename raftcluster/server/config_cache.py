@@ -65,7 +65,10 @@ class ConfigCache:
         return self._answers.get(key)
 
     def put(self, key: CacheKey, value: Value) -> None:
-        """Cache an answer. If the configuration changed after `key` was created, no later read will match it."""
+        """Cache an answer, unless it is larger than `ANSWER_BYTES` or cannot be packed.
+
+        If the configuration changed after `key` was created, no later read will match the entry.
+        """
         with suppress(ValueError):  # The value cannot be packed, so its caller receives an error.
             packed = pack(value)
             if len(packed) <= ANSWER_BYTES:

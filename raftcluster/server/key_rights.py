@@ -4,9 +4,10 @@ Shared files, help desk links and the node's settings are stored as keys, and mo
 read, set or delete such a key only if it may make the corresponding dedicated call. Each right is thus defined only
 once, on that call.
 
-Root and the node's user are unrestricted. The `config.*` calls of all other clients are executed on a
-`RestrictedConfig`, which refuses any call that names a forbidden key or prefix. A call with a wider prefix, such as the
-empty one, behaves as if the unreadable keys did not exist, so that it keeps working for an application's own keys.
+Root and the node's user are unrestricted, unless they connect to a group's socket. The `config.*` calls of all other
+clients are executed on a `RestrictedConfig`, which refuses a call that names a forbidden key or prefix. A call with a
+wider prefix, such as the empty one, behaves as if the unreadable keys did not exist, so that it keeps working for an
+application's own keys. `config.values` behaves that way for every prefix.
 
 The check has to be at the socket: a state machine does not know the caller, and must apply a command exactly as
 released versions do.

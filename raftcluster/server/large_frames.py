@@ -19,7 +19,10 @@ from raftcluster.internal import limits
 LARGE_FRAME_BYTES: Final = limits.WORKER_FRAME_BYTES // 4
 """Size above which a frame counts as large. Clients put only one message in such a frame."""
 FRAME_CONTAINERS: Final = LARGE_FRAME_BYTES
-"""Maximum number of lists and dicts in a frame. Only a large frame can exceed it."""
+"""Maximum number of lists and dicts in a frame, unless its only call is exempt (see `decode`).
+
+Only a large frame can exceed the limit.
+"""
 
 
 class LargeFrame(NamedTuple):
@@ -38,7 +41,10 @@ class RefusedCall(NamedTuple):
 
 
 def decode(body: bytes, takes_any_size: Callable[[str], bool]) -> LargeFrame | RefusedCall:
-    """Decode a frame. Raises `FrameError` if it is malformed.
+    """Decode a frame, and return its messages.
+
+    If the frame has a single call whose arguments are undecodable surrogate data or exceed `FRAME_CONTAINERS`, return a
+    `RefusedCall` instead. Raises `FrameError` for any other frame that is malformed or exceeds the limit.
 
     `takes_any_size(name)` returns whether a call is exempt from `FRAME_CONTAINERS` when it is alone in its frame.
     """

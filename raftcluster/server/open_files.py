@@ -12,9 +12,15 @@ from raftcluster.transport.sockets import Socket
 OPEN_FILES: Final = 65_536
 """The open-file limit that a node requests from the system."""
 OTHER_FILES: Final = 1_512
-"""Descriptors reserved for the node's own work, and for the 1,000 connections of a server such as an extension's."""
+"""Descriptors reserved for the node's own work, and for 1,000 connections to another server, such as an extension's.
+
+Under a low limit, workers may still use a quarter of the descriptors below `SELECTABLE_FILES`.
+"""
 SPARE_FILES: Final = 256
-"""Number of descriptors that worker connections must leave free, regardless of how many the application uses."""
+"""Number of descriptors that worker connections must leave free, regardless of how many the application uses.
+
+The first `call_server.WORKER_CONNECTIONS` connections are accepted without this check.
+"""
 SELECTABLE_FILES: Final = 1_024
 """The lowest descriptor number that `select` cannot handle. The application may depend on `select`."""
 
@@ -32,7 +38,7 @@ def raise_file_limit() -> None:
 
 
 def has_room(connections: int, descriptor: int) -> bool:
-    """Return True if enough file descriptors remain for `connections` workers. `descriptor` is the newest one's."""
+    """Return True if enough file descriptors remain for `connections` workers, of which the newest has `descriptor`."""
     files = file_limit()
     under_low_limit = min(files, SELECTABLE_FILES) // 4
     # The kernel allocates the lowest free descriptor, so a high number means that few are left.

@@ -158,7 +158,8 @@ class CoreService(ABC, Generic[NodeT]):
         report what the host is waiting for.
 
         Returns:
-            True once the directory has a node, or False after `stop`.
+            False if `stop` ended the wait, and otherwise True. Without a `roster`, or if the directory is not empty,
+            the call returns True immediately.
         """
         if self._roster is None or not is_empty(self._path):
             return True

@@ -1,4 +1,7 @@
-"""Notifies systemd (sd_notify), so that it starts dependent units only once this node's sockets are listening."""
+"""Notifies systemd (sd_notify), so that it starts dependent units once this node's sockets are listening.
+
+A host that is waiting for its cluster to form reports readiness earlier; see `CoreService.form`.
+"""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ _MORE_FILES: Final = "close some workers, or raise the node's limit of open file
 class WorkerServer(CallServer):
     """The socket through which an application's other processes call its node. `Worker` is the client side.
 
-    The socket's mode is 0600, or 0660 with a `group`. The kernel reports each client's user id, which becomes the
+    The socket's mode is 0600, or 0660 with a `group`. The kernel reports each client's user id, which is the default
     author of the client's changes. If a user other than root and the node's own user names an author, the user id is
     recorded next to that name.
     """

@@ -1,6 +1,7 @@
 """The web server's routes, and the access rights that each one requires.
 
-Everything here runs on the web server's event loop, except for the function of a `Reading`, which has its own thread.
+Requests are handled on the web server's event loop. The function of a `Reading` and the lookup of a help desk link run
+on other threads.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ _ISSUED_BY: Final = {
 
 
 def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]:
-    """Return the routes of the core and the extensions by path. Raises `Rejected` if a path is used twice."""
+    """Return the routes of the core and the extensions by path. Raises `Rejected` for an invalid or duplicate path."""
     own = Reading(status, WEB_STATUS_SECONDS)
     scrape = Reading(lambda: metrics.scrape(node, status()), WEB_STATUS_SECONDS)
     overview = Reading(lambda: _overview(node, status()), WEB_OVERVIEW_SECONDS)
@@ -93,7 +94,10 @@ class Visitor(NamedTuple):
     """The authenticated identity of a request's sender."""
 
     scope: str | None = None
-    """The scope of the request's token, or None without a valid token."""
+    """The scope of the request's token, or None without a valid token.
+
+    A request that has no token but presents a member's certificate has the scope `tokens.PAGE`.
+    """
     name: str = ""
     """The holder's name, for a help desk token."""
 
