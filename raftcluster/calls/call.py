@@ -23,7 +23,10 @@ OnResult = Callable[[Any, RaftclusterError | None], None]
 """A callback that receives `(result, None)` or `(None, error)`. It may be called on any thread, and does not block."""
 
 _LATE_ANSWER_SECONDS: Final = 0.5
-"""How much longer a client waits than the node does, because the node's own error is more useful than a timeout."""
+"""Extra time that a client waits for a call with `is_brief`, beyond the node's default deadline.
+
+The node's own error is more useful than a timeout in the client.
+"""
 
 
 class Resumption(NamedTuple):
@@ -80,7 +83,7 @@ class Call:
     owner.
     """
     workers: bool = True
-    """Whether workers may make the call. The node's own user and root always may."""
+    """Whether workers may make the call. The node's own user and root can always make it on the control socket."""
     right: Right | None = None
     """The right that a group needs for the call (see `serve --read-group`). With None, no group may make it."""
     redact: Callable[[Any], Any] | None = None
@@ -93,7 +96,10 @@ class Call:
     """The function that defines the call's parameters, from which a client takes the default deadline."""
     resumption: Resumption | None = None
     repeatable: bool = True
-    """Whether a client may retry the call after a lost connection. Only a call's commands are deduplicated."""
+    """Whether a worker may retry the call after a lost connection.
+
+    A retry does not apply the call's commands twice, but it does repeat any other side effects.
+    """
     is_brief: bool = False
     """True if the call has no `deadline` argument, and the node completes it within the default deadline."""
     shortcut: Shortcut | None = None
@@ -103,10 +109,11 @@ class Call:
     For a stream, it returns an `AsyncIteration`.
     """
     restrict: Callable[[dict[str, Value], Callable[[Value], Value]], dict[str, Value]] | None = None
-    """A function that adjusts or rejects the arguments when the caller is neither root nor the node's own user.
+    """A function that adjusts or rejects the arguments of an untrusted caller.
 
-    It returns the arguments to use. Its second argument is a function that maps the author name given by the caller to
-    the author name that is recorded.
+    Only root and the node's own user are trusted, and not on a group's socket. The function returns the arguments to
+    use. Its second argument is a function that maps the author name given by the caller to the author name that is
+    recorded.
     """
 
     def __post_init__(self) -> None:
@@ -151,7 +158,7 @@ class Call:
 
     @property
     def takes_deadline(self) -> bool:
-        """True if the request includes the client's timeout."""
+        """True if the call has a `deadline` keyword argument, with which a client tells the node its timeout."""
         return "deadline" in self._defaults
 
     @property

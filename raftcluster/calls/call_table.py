@@ -1,6 +1,6 @@
 """Call tables, in which each call is declared once for both the node that executes it and the clients that make it.
 
-Each feature has one table, in its `remote` module. One line there adds a call to the table and generates the client's
+A feature's table is usually in its `remote` module. One line there adds a call to the table and generates the client's
 methods:
 
     CALLS = CallTable()
@@ -14,9 +14,9 @@ methods:
         def verify(self) -> ProofDict: ...
 
 A call is executed by its owner: the node for the core's calls, and otherwise the extension that has the table. The
-owner's method of the same name is used, unless the declaration provides a function `run(owner, **arguments)`. Arguments
-and results are plain values, so records arrive as dicts. `returns=` specifies their `TypedDict`, which a test compares
-with the record.
+call's name is the attribute path of the owner's method, unless the declaration provides a function
+`run(owner, **arguments)`. Arguments and results are plain values, so records arrive as dicts. `returns=` specifies
+their `TypedDict`, which a test compares with the record.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class ApiPart:
 
 
 class CallTable:
-    """The calls of one feature. The arguments that this class's methods share are the fields of `Call`."""
+    """The calls of one feature. See `Call` and `CallFields` for the options with which a call is declared."""
 
     def __init__(self, errors: Mapping[str, type[Rejected]] | None = None) -> None:
         """Create a table. `errors` maps codes to the feature's `Rejected` subclasses, which clients then raise."""

@@ -2,10 +2,12 @@
 
 1. A call is sent once the node has greeted a socket, in the format that the node's release accepts.
 2. A call waits for its answer until its deadline, but waits for a node that is down only as long as its `patience`.
-3. If a worker loses its socket, calls that are read-only or carry a request id are retried on the next socket. The
-   outcome of all other calls is unknown. A client of the control socket never retries.
-4. A retry tells the node when the first attempt started, so that the call is not applied twice however late the retry
-   arrives. A new call that reuses the request id of a call with an unknown outcome also counts as a retry.
+3. If a worker loses its socket, its calls are retried on the next socket. Streams and calls that are not `repeatable`
+   fail instead if they were already sent, except for a `listing` that has not received any items. A client of the
+   control socket never retries.
+4. A retry tells a node of release 0.6 or later when the first attempt started, so that the call is not applied twice
+   however late the retry arrives. A new call that reuses the request id of a call with an unknown outcome also counts
+   as a retry.
 5. A call that gets no answer fails with an error that indicates whether the node may have executed any of its attempts.
 """
 

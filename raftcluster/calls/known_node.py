@@ -44,7 +44,7 @@ class KnownNode:
         self.is_0_1 = False
         """Whether the node runs the earliest build of 0.1; see `control_protocol_0_1`."""
         self.failure: RaftclusterError | None = None
-        """The reason why the last connection attempt failed."""
+        """The reason why the last connection attempt failed. Reset to None when the node greets a socket."""
         self.is_closed = False
         """True once the application has closed the client."""
 
@@ -70,7 +70,11 @@ class KnownNode:
             self.has_facts.set()
 
     def remember(self, about: dict[str, Value]) -> None:
-        """Merge `about` into `last_facts`. A failing node may omit a fact, which then keeps its old value."""
+        """Update `last_facts` with `about`, if this client is a worker.
+
+        A failing node may omit a fact, which then keeps its old value. If the node's id has changed, all old facts are
+        dropped.
+        """
         if self.is_worker:
             known = self.last_facts
             _last_facts[self.path] = known | about if known.get("id") == about.get("id") else about

@@ -1,4 +1,7 @@
-"""The base of `Client` and `Worker`: making calls, their deadlines and their errors, and a worker's backlog."""
+"""The base class of `Client` and `Worker`, which makes calls and handles their deadlines and errors.
+
+This module also has `WorkerBacklog`, which holds the calls that workers could not deliver yet.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,8 @@ class KnownCalls(Protocol):
 class NodeClient(ABC):
     """Makes calls on a node's socket.
 
-    Every method may be called from any thread. All methods block, except the asyncio ones, whose names start with `a`.
+    Every method may be called from any thread. The methods that make a call block, except the asyncio ones, whose names
+    start with `a`.
     """
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
@@ -101,7 +105,8 @@ class NodeClient(ABC):
         Raises:
             NotRunning: No node answers at the socket.
             MissingPrivilege: This user is not allowed to open the socket, or to make the call.
-            OutcomeUnknown: The connection was lost, and the call cannot be retried.
+            OutcomeUnknown: The node may have executed the call, but the answer did not arrive in time, or the
+                connection was lost and the call cannot be retried.
             RaftclusterError: The call raised this error in the node.
         """
         return self.request(method, arguments, None)
@@ -239,8 +244,8 @@ class WorkerBacklog:
     def count(self, call: Call, *labels: Value) -> None:
         """Increment the count with these labels.
 
-        `call` is made later with the arguments `counts`, which are rows of labels and a number, and `since`, the time
-        at which counting started.
+        The counts are delivered later by making `call` with two arguments. `counts` is a list of `[*labels, count]`
+        rows, and `since` is the time at which counting started.
         """
         with self._lock:
             _, counts = self._counts.get(call.name) or self._counts.setdefault(call.name, (time.time(), Counter()))

@@ -74,7 +74,7 @@ class NodeConnection:
 
     @property
     def is_older(self) -> bool:
-        """True if the node's version is older than this process's."""
+        """True if the node's release is older than this process's, or is not known yet."""
         return self._node.minor < MINOR
 
     # ---- Blocking calls

@@ -13,7 +13,7 @@ time share a frame.
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
              [number, BEGUN, index]                     this call and all later ones begin after this index of the log
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
-             [0, ERROR, {..., "facts": {...}}]          a refusal; one for too many connections has the facts
+             [0, ERROR, {..., "facts": {...}}]          a refusal; it has "facts" unless it is a `MissingPrivilege`
 
 Since 0.5, a node accepts frames of up to `limits.REQUEST_FRAME_BYTES`. Its answers to a worker are limited to
 `limits.WORKER_FRAME_BYTES`, or to `limits.FRAME_BYTES` after a "hello".
@@ -46,7 +46,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import ID_BYTES
 
 WORKER_MESSAGES: Final = 1_024
-"""Maximum number of messages in a worker's frame."""
+"""Maximum number of messages in a frame, in either direction and on any of the node's sockets."""
 
 
 VERSION: Final = 2
@@ -125,7 +125,11 @@ class FrameReader:
 
 
 def frames(packed: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield packed messages in as few frames as possible."""
+    """Yield frames that contain the packed messages, in order.
+
+    Messages share a frame up to a count of `WORKER_MESSAGES`, and up to a quarter of `limits.WORKER_FRAME_BYTES` in
+    total. A larger message gets its own frame.
+    """
     packed = list(packed)
     if 0 < len(packed) <= WORKER_MESSAGES and sum(map(len, packed)) <= limits.WORKER_FRAME_BYTES // 4:
         yield framed(codec.join(packed))
@@ -216,10 +220,7 @@ def request(message: Value) -> CallRequest:
 
 
 def repeated_id(ident: bytes, first_index: int) -> bytes:
-    """The release number (`minor`) of 0.6.
-
-    Since that release, a retry includes the log index at which its first attempt started.
-    """
+    """Return the request id for a retry: `ident`, followed by the log index at which the first attempt started."""
     return ident + first_index.to_bytes(INDEX_BYTES, "big")
 
 

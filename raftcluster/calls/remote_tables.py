@@ -1,11 +1,12 @@
 """Queries on a state machine's tables from another process.
 
 A query function cannot be sent to the node, but its reads can. The function runs in the client's process, on the rows
-fetched so far. When it needs another row, it is aborted, the node reads all rows needed so far between two log entries,
-and the function is re-run. Its result is therefore as consistent as it would be in the node's process.
+fetched so far. When it needs another row, it is aborted. The node then performs all of the function's reads so far
+between two log entries, and the function is re-run. Its result is therefore as consistent as it would be in the node's
+process.
 
-The function runs once for each row that it needs, plus once more, so it must do nothing but read. All runs see the
-cluster time of the first run; otherwise, a function that derives its keys from the time would never finish.
+The function runs once for each distinct `get` or `scan`, plus once more, so it must do nothing but read. All runs see
+the cluster time of the first run; otherwise, a function that derives its keys from the time would never finish.
 """
 
 from __future__ import annotations

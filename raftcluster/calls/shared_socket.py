@@ -1,7 +1,8 @@
 """The path for non-blocking calls: callbacks, streams and asyncio share one socket, served by one thread.
 
-The thread starts with the first such call. Callers append their calls to a queue without taking a lock, and calls that
-are ready at the same time share a write. A worker's socket is reconnected whenever it is lost.
+Some blocking calls use this path too; see `node_connection`. The thread starts when it is first needed. Callers append
+their calls to a queue without taking a lock, and calls that are ready at the same time share a write. A worker's socket
+is reconnected whenever it is lost.
 """
 
 from __future__ import annotations

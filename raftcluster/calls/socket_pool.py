@@ -3,10 +3,12 @@
 A call takes an idle socket or opens a new one, and returns it to the pool when it is done. It holds no lock, so a
 signal handler or a destructor that interrupts it simply takes another socket. If a call is aborted by an exception, its
 socket is closed. If it merely times out, the socket is kept, because a late answer can be recognized by its number.
+That does not apply to a stream, or to a request that was only partly written.
 
 A process may be unable to open more sockets, because it has dropped its privileges or reached a limit. The pool also
-leaves the upper half of the descriptors to the application. A call that cannot get its own socket uses the shared
-socket. Until that is connected, the threads take turns with the pool's existing sockets.
+leaves the upper half of the descriptors to the application: only the `KEPT_SOCKETS` oldest callers may use them. A call
+that cannot get its own socket uses the shared socket. Until that is connected, the threads take turns with the pool's
+existing sockets.
 """
 
 from __future__ import annotations
@@ -27,7 +29,11 @@ FIRST_RETRY_SECONDS: Final = 0.02
 """Initial backoff after a failed connection attempt. It doubles with each further failure."""
 LONGEST_RETRY_SECONDS: Final = 0.5
 KEPT_SOCKETS: Final = 16
-"""Number of sockets that a pool may always keep. Additional ones are closed as their calls finish."""
+"""Number of idle sockets that a pool keeps, unless more calls than that are in progress.
+
+Surplus sockets are closed as calls finish. For a node older than 0.5, the pool keeps only one. This is also the number
+of callers that may open a socket when descriptors are scarce.
+"""
 
 
 def retry_pauses() -> Iterator[float]:

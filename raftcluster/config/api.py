@@ -140,8 +140,8 @@ class Config:
             reason: The reason for the change, recorded in the history.
             author: The author of the change, recorded in the history.
             expect_revision: If given, the key must be at this revision. 0 means that it must not be set.
-            deadline: Timeout in seconds. The default is 2, plus 1 for every 128 KiB that is set. Except in a worker,
-                the upload of a large value does not count against the default as long as it makes progress.
+            deadline: Timeout in seconds. The default is 2, plus 1 for every 128 KiB that is set. In the node's own
+                process, the upload of a large value does not count against the default as long as it makes progress.
 
         Returns:
             The revision of this change.
@@ -436,8 +436,11 @@ class Config:
     def at(self, revision: int, prefix: str = "") -> dict[str, ConfigVersion]:
         """Return the version that each key with `prefix` had at `revision`, as a dict by key.
 
+        Keys that were not set at that revision are omitted.
+
         Raises:
             Forgotten: One of these versions is no longer kept.
+            Rejected: This node has not reached `revision`.
         """
         return history.values_at(self._host, revision, prefix)
 

@@ -95,7 +95,8 @@ def read_packed(tables: ReadTables, digest: bytes) -> bytes:
 def add_part(tables: Tables, time: int, digest: Value, size: Value, number: Value, part: Value) -> bool:
     """Store one part of an upload, and return whether the value is complete. Idempotent.
 
-    The last part is rejected if the assembled parts do not match the digest or are not a packed value.
+    The part that completes the value is rejected if the assembled parts do not match the digest or are not a packed
+    value.
     """
     _check_part(digest, size, number, part, is_whole=True)
     return _store_part(tables, time, digest, size, number, part)

@@ -10,7 +10,10 @@ from raftcluster.internal.limits import KIB, MIB
 CONFIG_VALUE_BYTES: Final = 1 * MIB
 """Maximum size of a value. The old and the new value of a change fit in one frame together."""
 CONFIG_VALUE_ITEMS: Final = 32_768
-"""Maximum number of items in a value. Every node validates them between two log entries, which takes 50 ms."""
+"""Maximum number of items in a value.
+
+Validating that many items takes each node 50 ms, during which it cannot apply the next log entry.
+"""
 CONFIG_INLINE_BYTES: Final = 64 * KIB
 """Maximum size of a value sent inline in its command. A larger one is first uploaded in parts."""
 CONFIG_PART_BYTES: Final = 128 * KIB
@@ -18,12 +21,15 @@ CONFIG_PART_BYTES: Final = 128 * KIB
 CONFIG_PAGE_BYTES: Final = 1 * MIB
 """Size limit for one page of a read. The revision whose values cross the limit is included in full."""
 TRANSACTION_KEYS: Final = 1_000
-"""Maximum number of keys that a transaction may change.
+"""Maximum number of changes in a transaction, and also of its conditions.
 
 That many changes fit in one operation, not counting the values that are uploaded separately.
 """
 TRANSACTION_BYTES: Final = 4 * MIB
-"""Maximum total size of the uploaded values that one transaction sets."""
+"""Maximum total size of the values that one transaction sets.
+
+`Config.transact` counts all values, while the state machine counts only the uploaded ones.
+"""
 TRANSACTION_ITEMS: Final = 2 * CONFIG_VALUE_ITEMS
 """Maximum total number of items in the values of one transaction."""
 

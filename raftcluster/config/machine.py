@@ -1,16 +1,20 @@
 """The configuration's state machine: a key-value store with a single revision counter for all keys.
 
+A version of a key is stored as [revision, kind, content, author, reason, node, time, number], where `number` counts the
+key's changes. The content is the value, None for a deletion, or [digest, size] for a large value (see `blobs`).
+
 Tables
-    values   key -> version: [revision, kind, content, author, reason, node, time, number]. The number counts the key's
-             changes. The content is the value, None when it was deleted, or [digest, size] of a large one: see `blobs`
-    history  key + 0 + revision (8) -> version; per key, the newest HISTORY_REVISIONS, up to HISTORY_BYTES in total
+    values   key -> its current version
+    history  key + zero byte + revision (8 bytes) -> version. Each key keeps its newest `HISTORY_REVISIONS` versions,
+             up to a total of `HISTORY_BYTES`.
     kept     key -> the fields of `KeyHistory`
-    changes  revision -> [digest of the previous change, time, [[key, number, digest of the version], ...]]: the newest
-             CONFIG_CHANGES, a hash chain: see `change_chain`
-    schemas  prefix -> [version, document]: see `schema`
-    reports  node id -> [node, revision, problem, time]: see `ApplyReport`
-    state    counters and the newest digest: see LAST and the names after it
-    and the tables of `blobs`
+    changes  revision -> [digest of the previous change, time, [[key, number, digest of the version], ...]]. The rows
+             form a hash chain (see `change_chain`), and cover at most the newest `CONFIG_CHANGES` key changes.
+    schemas  prefix -> [version, document] (see `schema`)
+    reports  node id -> [node, revision, problem, time] (see `ApplyReport`)
+    state    counters and the newest digest (see `LAST` and the constants after it)
+
+The machine also has the tables of `blobs`.
 
 Commands
     ["set", key, value, author, reason, node, expected revision or None]            -> revision
@@ -26,8 +30,8 @@ The expected revision is the key's own; 0 means that the key is not set. All cha
 revision. If a condition does not hold or a change is rejected, none of them is made. `blob` sets a value that was
 uploaded in parts.
 
-A reader of `changes` sees each change after a given revision exactly once, unless that revision is below "forgotten".
-In that case a change may be missing, and the reader must start over from the current values.
+A reader of `changes` sees each change after a given revision exactly once, unless that revision is below the one stored
+under `FORGOTTEN`. In that case a change may be missing, and the reader must start over from the current values.
 
 Schemas are replicated, so all nodes validate against the same ones, whichever application version they run. A schema
 with a lower version than the stored one is ignored, so nodes can be upgraded one by one.
@@ -146,7 +150,7 @@ class ChangePage(NamedTuple):
 
     changes: list[ConfigVersion]
     reached: int
-    """The revision up to which the page is complete."""
+    """The last revision that the page covers. The next page continues from there."""
 
 
 class Schema(NamedTuple):
@@ -330,8 +334,8 @@ def read_history(tables: ReadTables, key: str, limit: int) -> list[ConfigVersion
 def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> ChangePage | None:
     """Return the next changes after the revision `after` to keys with `prefix`, oldest first.
 
-    The page ends with the revision that reaches `limit` or `CONFIG_PAGE_BYTES`. The result is None if some of the
-    changes are no longer kept.
+    The page ends with the revision that reaches `limit` or `CONFIG_PAGE_BYTES`, or after `SCAN_ROWS` revisions. The
+    result is None if any change after `after` is no longer kept, even one to a key without `prefix`.
     """
     if after < read_number(tables, FORGOTTEN):
         return None
@@ -398,7 +402,7 @@ def read_revision_at(tables: ReadTables, time: int) -> int:
 
 
 def read_schema(tables: ReadTables, key: str) -> Schema | None:
-    """Return the schema that applies to `key` and its overrides."""
+    """Return the schema that applies to `key` and its overrides, or None if there is none."""
     name = shared_key(key)
     while name:
         row = tables.get(SCHEMAS, name.encode())
@@ -583,7 +587,7 @@ def _forget(tables: Tables, stamp: bytes) -> None:
 
 
 def digest_of(row: bytes) -> bytes:
-    """Return the digest of a packed version, or of a change row prefixed with its revision."""
+    """Return the SHA-256 of a packed version, a packed large value, or a change row prefixed with its revision."""
     return sha256(row).digest()
 
 

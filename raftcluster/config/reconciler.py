@@ -114,9 +114,9 @@ class _Target:
 
 
 class ConfigReconciler(Background):
-    """Runs a process's `apply` callbacks on one thread, which starts when the first is registered.
+    """Runs a process's `apply` callbacks on one thread. Thread-safe.
 
-    Thread-safe.
+    The thread starts when the first callback is registered, or when a worker first reports its progress.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Schema registration that lets several releases of an application run side by side.
 
 The state machine compares documents literally, and requires a field for every key that is set. Before proposing a
-schema, the node therefore decides whether it is really new, and adds the fields that only the application's previous
-release has.
+schema, the node therefore decides whether it is really new. If the new type drops a field whose key is still set, the
+node copies that field from the previous schema.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A document describes the keys below a prefix, as `{"properties": {name: schema, 
 `antispam/threshold` is the property `threshold` in the document for `antispam`. A document with an unsupported keyword
 is rejected.
 
-`pattern` is checked by the node on which a change is made, not by `apply`, because a regular expression can take very
-long and its syntax depends on the Python version.
+`pattern` is checked by the node on which a change is made, not by the state machine, because a regular expression can
+take very long and its syntax depends on the Python version.
 
 This module does no I/O.
 """
@@ -74,7 +74,7 @@ class Validation:
         self._steps_left = SCHEMA_STEPS
 
     def step(self) -> None:
-        """Count one step. Raise `InvalidValue` beyond `SCHEMA_STEPS`, because `apply` must not stall the node."""
+        """Count one step. Raise `InvalidValue` beyond `SCHEMA_STEPS`, so that validation cannot stall the node."""
         self._steps_left -= 1
         if self._steps_left < 0:
             raise InvalidValue(

@@ -35,7 +35,7 @@ _DESCRIBED: Final = (
 _KEYS_TITLE: Final = "a dict whose keys match "
 """Prefix of a schema title that carries the pattern for a dict's keys.
 
-The title is used for this because all releases store titles, and `apply` ignores them.
+The title is used for this because all releases store titles, and the state machine ignores them.
 """
 _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 _PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
@@ -64,7 +64,11 @@ class TypedSettings:
         register: Callable[[str, Value, int, float], int],
         values: ReadValues,
     ) -> None:
-        """Create the registry. The arguments run `register_schema` and `read_values` on the node, possibly remotely."""
+        """Create an empty registry.
+
+        `register` runs `register_schema` on the node, and `values` runs `read_values` there. In a worker, both are
+        remote calls.
+        """
         self._register = register
         self._values = values
         self._models: dict[str, type] = {}
@@ -151,7 +155,11 @@ def _read_layers(prefix: str, overrides: Sequence[_KeyParts], read: ReadValues) 
 def _check_on_all_nodes(
     model: type, prefix: str, changes: Sequence[Sequence[Value]], before: _Layers, is_member: Callable[[str], bool]
 ) -> None:
-    """Raise `InvalidValue` if the changes would give the cluster, or a member with overrides, invalid values."""
+    """Raise `InvalidValue` if the changes would leave the cluster or a node with values that `model` rejects.
+
+    A node that is not a member counts only if the changes set one of its overrides. Values that were already invalid
+    are tolerated on a node whose overrides the changes do not touch.
+    """
     after = {node: dict(values) for node, values in before.items()}
     addressed = set()
     given_values = {_CLUSTER}

@@ -53,7 +53,7 @@ class Peers(NamedTuple):
     has_pieces: Callable[[], bool] = lambda: False
     """Returns whether the cluster has enabled uploading a part in pieces."""
     request_pieces: Callable[[float], None] = lambda deadline: None
-    """Enables the pieces feature if all members support it. Raises as `Members.enable_feature` does."""
+    """Enables the pieces feature if all members are linked and support it. Raises as `Members.enable_feature` does."""
 
 
 class Upload:
@@ -75,8 +75,8 @@ class Upload:
     ) -> list[list[Value]]:
         """Upload the values that do not fit in the command, and return the changes with digests in their place.
 
-        `packed` maps the position of each change to its packed value. `taken` is the number of bytes that the rest of
-        the command needs. Raises `Unavailable` if the upload stalls or misses the deadline.
+        `packed` maps the position of each "set" change to its packed value. `taken` is the number of bytes that the
+        rest of the command needs. Raises `Unavailable` if the upload stalls or misses the deadline.
         """
         sent = [list(each) for each in changes]
         room = ROOM - taken - sum(len(each[1]) + 48 for each in sent)

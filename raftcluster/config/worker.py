@@ -50,8 +50,8 @@ class WorkerConfig(RemoteConfig):
     def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
         """Register a callback that receives the values below a prefix, as `Config.apply` does.
 
-        The callback runs on a thread of this worker, within `POLL_SECONDS` of a change. Its errors are logged in the
-        worker, and raise the node's `config` alarm.
+        The callback runs on a thread of this worker, which polls for changes every `POLL_SECONDS`. The callback's
+        errors are logged in the worker, and raise the node's `config` alarm.
         """
         check_prefix(prefix)
         self._client.connection()  # If the worker is closed, fail here rather than on the callback thread.

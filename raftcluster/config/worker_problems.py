@@ -1,7 +1,7 @@
 """Tracking of the errors and progress of the `config.apply` callbacks in a node's workers.
 
-A worker reports its error again after each attempt. The error of a worker that has exited therefore expires after a
-while, and a restarted node learns of current errors again.
+A worker reports its error again after each attempt, so a restarted node learns of the current errors. An error that is
+not repeated, for example because its worker has exited, expires after `KEPT_SECONDS`.
 """
 
 from __future__ import annotations
