@@ -17,7 +17,7 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.cluster import node_options, realm_option, show_joined
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
 from raftcluster.cli.members import observer_option
-from raftcluster.errors import NotRunning, Unavailable
+from raftcluster.errors import InProgress, NotRunning, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 
@@ -85,7 +85,7 @@ def _wait(certificates: Any, number: int) -> None:
                 last = text
         else:
             return
-    raise Unavailable(
+    raise InProgress(
         f"not in force after {WAIT_SECONDS:.0f} s: {last}", remedy="the rotation continues; see raftcluster certs"
     )
 

@@ -25,6 +25,7 @@ from raftcluster.errors import (
     Damaged as Damaged,
     DataVersion as DataVersion,
     Excluded as Excluded,
+    InProgress as InProgress,
     LinkRefused as LinkRefused,
     MissingPrivilege as MissingPrivilege,
     MixedRealms as MixedRealms,
@@ -39,6 +40,7 @@ from raftcluster.errors import (
     StorageFailed as StorageFailed,
     StorageFull as StorageFull,
     StorageRefusal as StorageRefusal,
+    TryAgain as TryAgain,
     Unavailable as Unavailable,
 )
 from raftcluster.internal.host import Consistency as Consistency, Host as Host

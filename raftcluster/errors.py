@@ -4,6 +4,11 @@
 * `OutcomeUnknown`: It may have been applied. Retry with the same request id, or read the state to find out.
 * `Rejected`: It was not applied, and never will be in this form.
 
+Two subclasses are exceptions to the rule of their base class, so catch them first:
+
+* `InProgress`, an `Unavailable`: It was committed, and the cluster is still carrying it out.
+* `TryAgain`, a `Rejected`: It was not applied, but may succeed later.
+
 A `Refusal` is a kind of `Rejected` caused by the environment, such as a directory, a port, a certificate or a disk. An
 error's `subject` names what it is about, and its `remedy` suggests a fix.
 """
@@ -52,6 +57,13 @@ class Unavailable(RaftclusterError):
     exit_code = 5
 
 
+class InProgress(Unavailable):
+    """The change was committed, but did not finish within the wait. It is safe to run the command again."""
+
+    code = "in-progress"
+    exit_code = 20
+
+
 class OutcomeUnknown(RaftclusterError):
     """The command may have been applied. A retry with the same request id is safe; a new id may apply it twice."""
 
@@ -64,6 +76,16 @@ class Rejected(RaftclusterError):
 
     code = "rejected"
     exit_code = 4
+
+
+class TryAgain(Rejected):
+    """The command was not applied, but can succeed once another change has finished or a member is ready.
+
+    The error's `code` names the reason, such as `change-under-way`, `no-quorum` or `feature-missing`.
+    """
+
+    code = "try-again"
+    exit_code = 5
 
 
 class Refusal(Rejected):

@@ -10,11 +10,18 @@ PAGE = ROOT / "docs" / "reference" / "exit-codes.md"
 HEADER = """# Exit codes
 
 This page lists the exit codes of `raftcluster`, and the Python exception that belongs to each of them. Use it when a
-script has to react to a failure. For example, exit code 5 means that nothing was changed and that you can try again.
+script has to react to a failure. Four codes tell you what became of a change:
+
+| exit | the change | what to do |
+|---|---|---|
+| 4 | was not applied | Correct the command. |
+| 5 | was not applied | Try again later. |
+| 6 | may have been applied | Check. A membership command is safe to run again. |
+| 20 | was committed, and is still in progress | Wait, or run the command again. |
 
 A command that fails prints one line on standard error, which names the cause and the remedy. The wording of that line
 may change between releases, but the error's code does not. You find the code under `"code"` in the output of `--json`,
-and as `error.code` in Python.
+and as `error.code` in Python. A `Rejected` or a `TryAgain` often has a more specific code than the one in this table.
 
 | exit | code | class in `raftcluster.errors` | meaning |
 |---|---|---|---|

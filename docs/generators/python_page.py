@@ -104,7 +104,8 @@ AREAS = (
         purpose="These are the exceptions that many calls have in common.",
         guide="[the guarantees](../../background/guarantees.md)",
         names="""
-            RaftclusterError Unavailable OutcomeUnknown Rejected Refusal AddressInUse MissingPrivilege NotRunning
+            RaftclusterError Unavailable InProgress OutcomeUnknown Rejected TryAgain
+            Refusal AddressInUse MissingPrivilege NotRunning
             LinkRefused OtherCluster Removed Excluded DataVersion Damaged StorageRefusal StorageFailed StorageFull
             BackupDamaged BackupForeign BackupIncomplete
         """,

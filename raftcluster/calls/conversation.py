@@ -36,7 +36,7 @@ from raftcluster.calls.protocol import (
 )
 from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
 from raftcluster.codec import Value, unpack
-from raftcluster.errors import FrameError, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
+from raftcluster.errors import FrameError, InProgress, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal import limits
 
 log = logging.getLogger("raftcluster.workers")
@@ -169,7 +169,7 @@ class PendingCall:
         """
         if not self.outgoing.call.draws_id:
             return error
-        if self.is_repeated and isinstance(error, Unavailable | Refusal | NodeTooOld):
+        if self.is_repeated and isinstance(error, Unavailable | Refusal | NodeTooOld) and type(error) is not InProgress:
             # Only the retry is known not to have been applied. The first attempt may have been.
             error = Disconnected(error.message, subject=error.subject, remedy=_CHECK_BEFORE_RETRY)
         if isinstance(error, OutcomeUnknown) and self.attempts is not None and self.outgoing.id is not None:

@@ -64,6 +64,8 @@ ERRORS: Final = {
     for each in vars(errors).values()
     if isinstance(each, type) and issubclass(each, RaftclusterError)
 }
+_SUBCLASSES: Final = (errors.InProgress, errors.TryAgain)
+"""The classes that clients up to 0.6 do not know. Such a client would raise a plain `RaftclusterError` for them."""
 _SCALARS: Final = frozenset((str, bytes, int, float, bool, NoneType))
 
 
@@ -300,16 +302,21 @@ def plain(value: object) -> Value:
 
 
 def describe(error: RaftclusterError) -> Value:
-    """Serialize an error. Its class is sent as the nearest one that `raftcluster.errors` defines."""
-    known = next(each.__name__ for each in type(error).__mro__ if ERRORS.get(each.__name__) is each)
-    return {"class": known, **error.as_dict()}
+    """Serialize an error. Its class is sent as the nearest one that `raftcluster.errors` defines.
+
+    If older clients do not know that class, it is sent as `subclass`, which they ignore, and its base as `class`.
+    """
+    known = next(each for each in type(error).__mro__ if ERRORS.get(each.__name__) is each)
+    if known in _SUBCLASSES:
+        return {"class": known.__bases__[0].__name__, "subclass": known.__name__, **error.as_dict()}
+    return {"class": known.__name__, **error.as_dict()}
 
 
 def revive(described: Value) -> RaftclusterError:
     """Rebuild an error from the result of `describe`. Raises `FrameError`."""
     if not isinstance(described, dict) or not isinstance(described.get("message"), str):
         raise FrameError("a malformed error", subject="frame")
-    kind = ERRORS.get(str(described.get("class")), RaftclusterError)
+    kind = ERRORS.get(str(described.get("subclass"))) or ERRORS.get(str(described.get("class")), RaftclusterError)
     error = kind(
         described["message"], subject=str(described.get("subject", "")), remedy=str(described.get("remedy", ""))
     )

@@ -46,6 +46,7 @@ from raftcluster.membership.joining.node_record import REJOINED, has_mail
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.records import rejected
+from raftcluster.membership.temporary import classified, try_again
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import (
@@ -301,10 +302,10 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
         return Unavailable(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: (each.code == "older-version", each.code == "no-quorum"))
     if error.code in _REMEDIES:
-        return rejected(error.code, error.message, subject=name, remedy=_REMEDIES[error.code].format(name))
+        return classified(rejected(error.code, error.message, subject=name, remedy=_REMEDIES[error.code].format(name)))
     reason = error.reason if isinstance(error, Refused) else error.code
     if reason == "expired":  # A quorum would have renewed them.
-        return rejected("no-quorum", "the members' certificates have expired", subject=name, remedy=_RECOVER)
+        return try_again("no-quorum", "the members' certificates have expired", subject=name, remedy=_RECOVER)
     if reason in ("schema", "incompatible"):
         remedy = f"{error.remedy}; an embedding program passes its machines and features to raftcluster.rejoin"
         return rejected(error.code, error.message, subject=name, remedy=remedy.lstrip("; "))

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Literal
 
 from raftcluster.codec import Value
-from raftcluster.errors import OutcomeUnknown, Rejected, Removed, Unavailable
+from raftcluster.errors import InProgress, OutcomeUnknown, Rejected, Removed, Unavailable
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.repetitions import is_repetition
@@ -33,6 +33,7 @@ from raftcluster.membership.state.preference import read_preference
 from raftcluster.membership.state.product import FEATURE as RENAME_PRODUCT
 from raftcluster.membership.state.records import ClusterFacts, Invitation, Member, product_name, rejected
 from raftcluster.membership.state.tables import ClusterTables, ClusterView, check_address, check_name
+from raftcluster.membership.temporary import classified, try_again
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
@@ -160,7 +161,7 @@ class Members:
             if time.monotonic() >= end:
                 feature = next(feature for feature in listed(view) if feature.name == name)
                 missing = ", ".join(feature.missing)
-                raise rejected(
+                raise try_again(
                     "feature-missing",
                     f"the feature {name} is not supported by all members yet; missing: {missing}",
                     subject=missing,
@@ -386,7 +387,7 @@ class Members:
                 (`full`), another member is being removed or is changing its role (`change-under-way`), a certificate
                 renewal lasted for the whole wait (`generation-under-way`), or a member does not support observers
                 (`feature-missing`).
-            Unavailable: The change did not complete within `deadline`. It is already committed, and the leader
+            InProgress: The change did not complete within `deadline`. It is already committed, and the leader
                 continues with it. To cancel it, request the previous role.
         """
         if role not in roles.ROLES:
@@ -396,7 +397,7 @@ class Members:
         if member.role != role and (role == "observer" or roles.FEATURE in read(self._host).enabled):
             self._start_role_change(member, role, end, author, reason)
         if not _wait(lambda: self.get(member.node_id).role == role, end - time.monotonic()):
-            raise Unavailable(
+            raise InProgress(
                 f"changing the role of {member.name} to {role} did not finish within {deadline:g} s",
                 subject=member.name,
                 remedy="it continues in the background; see the alarms in `raftcluster status`",
@@ -452,7 +453,7 @@ class Members:
                 no quorum (`no-quorum`), it is the last voter (`would-lose-quorum` or `last-voter`), another member is
                 being removed or made an observer (`change-under-way`), or the member is running and has the only copy
                 of some files (`only-there`).
-            Unavailable: The removal did not complete within `wait_s` seconds. It is already committed, and the leader
+            InProgress: The removal did not complete within `wait_s` seconds. It is already committed, and the leader
                 continues with it.
         """
         # A retry inside `once` finds its member already removed. That member is the most recent one with this name.
@@ -472,7 +473,7 @@ class Members:
         except Removed:  # The member was this node.
             return member
         if not is_done:
-            raise Unavailable(
+            raise InProgress(
                 f"the removal of {member.name} did not finish within {wait_s:g} s",
                 subject=member.name,
                 remedy="it continues in the background; see the alarms in `raftcluster status`",
@@ -535,7 +536,7 @@ class Members:
 
         Raises:
             Rejected: `old` is this node (code `itself`), or `remove` or `invite` refused.
-            Unavailable: The removal did not complete within `wait_s` seconds, and no token was created.
+            InProgress: The removal did not complete within `wait_s` seconds, and no token was created.
         """
         if self.get(old).node_id == self._host.id:
             raise rejected("itself", f"{old} cannot replace itself", subject=old, remedy="ask another member")
@@ -673,14 +674,15 @@ def unfounded() -> Unavailable:
 def propose(host: Host, command: Value) -> Value:
     """Propose a command to the `cluster` state machine, and return its result.
 
-    Raises `Rejected`, or `Unavailable` until the `genesis` command is applied.
+    Raises `Rejected`, which is a `TryAgain` if the reason is temporary, or `Unavailable` until the `genesis` command is
+    applied.
     """
     try:
         return host.propose(MACHINE, command)
     except Rejected as error:
         if error.code == "no-cluster":
             raise unfounded() from error
-        raise
+        raise classified(error) from None
 
 
 def administer(host: Host, command: Value, author: str, reason: str) -> Value:

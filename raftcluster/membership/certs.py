@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import InProgress, RaftclusterError
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.request_ids import draws_one_id
@@ -33,6 +33,7 @@ from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import lacking
 from raftcluster.membership.state.records import Generation, differences, rejected
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import ManifestLink
@@ -231,8 +232,8 @@ class Certs:
         """Wait until generation `number`, or a later one, is in force.
 
         Raises:
-            Rejected: The generation was aborted (code `aborted`). The message has the reason.
-            Unavailable: It is not in force after `seconds`.
+            TryAgain: The generation was aborted (code `aborted`). The message has the reason.
+            InProgress: It is not in force after `seconds`.
         """
         end = time.monotonic() + seconds
         while time.monotonic() < end:
@@ -242,7 +243,7 @@ class Certs:
             if view.active is not None and view.active.number >= number:
                 return
             if record is not None and record.phase == "aborted":
-                raise rejected(
+                raise try_again(
                     "aborted",
                     f"generation {number} was aborted: {record.reason}",
                     subject=str(number),
@@ -251,7 +252,7 @@ class Certs:
                     ),
                 )
             threading.Event().wait(POLL_INTERVAL)
-        raise Unavailable(f"generation {number} is not in force after {seconds:g} s", remedy="raftcluster certs show")
+        raise InProgress(f"generation {number} is not in force after {seconds:g} s", remedy="raftcluster certs show")
 
     await_ = twin(wait)
 

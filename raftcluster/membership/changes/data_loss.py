@@ -23,7 +23,8 @@ from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
-from raftcluster.membership.state.records import Member, rejected
+from raftcluster.membership.state.records import Member
+from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.status import NodeStatus
 from raftcluster.transport.connect import dial_member
@@ -71,7 +72,7 @@ def check_nothing_lost(losses: Sequence[DataLoss], remedy: str) -> None:
     """Raise `Rejected` if there are any losses. `remedy` says how to avoid them."""
     if losses:
         text = "; ".join(map(str, losses))
-        raise rejected("only-there", text, subject=losses[0].member, remedy=f"{remedy}; --force accepts the loss")
+        raise try_again("only-there", text, subject=losses[0].member, remedy=f"{remedy}; --force accepts the loss")
 
 
 def files_only_on(member: Member, kinds: Iterable[CountedFiles], seconds: float) -> list[DataLoss]:

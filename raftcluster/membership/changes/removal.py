@@ -26,6 +26,7 @@ from raftcluster.errors import Rejected
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
+from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.generations import (
     advance,
     busy,
@@ -63,7 +64,7 @@ class Quorum:
         if not self.has_quorum():
             count = len(self.voters)
             needed = majority(len(self.voters))
-            raise rejected(
+            raise try_again(
                 "no-quorum",
                 f"only {len(self.voters & self.up)} of {count} voters are up, and {needed} are "
                 f"needed for a quorum; down: {self._down(self.voters, names)}",
@@ -84,7 +85,7 @@ class Quorum:
                 remedy="add another voter first, or destroy the cluster",
             )
         if not self.can_lose(node_id):
-            raise rejected(
+            raise try_again(
                 "would-lose-quorum",
                 f"without {name}, {majority(len(remaining))} of {len(remaining)} voters are needed "
                 f"and {len(remaining & self.up)} are up; down: {self._down(remaining, names)}",
@@ -105,14 +106,14 @@ class Quorum:
         needed = majority(len(named))
         name = names.get(node_id, node_id)
         if node_id in named and len(others) < needed and node_id not in self.up:
-            raise rejected(
+            raise try_again(
                 "endorsement-needed",
                 f"{name} is down, and there are too few other voters to endorse the next certificates without it",
                 subject=name,
                 remedy="start it once more; if it is gone for good: raftcluster recover",
             )
         if node_id in named and len(others & self.up) < needed <= len(others):
-            raise rejected(
+            raise try_again(
                 "would-lose-quorum",
                 f"without {name}, {needed} of {len(named)} voters must endorse the next certificates "
                 f"and {len(others & self.up)} are up; down: {self._down(others, names)}",
@@ -132,7 +133,7 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
     """
     for member in view.away(quorum.voters):
         (partner,) = (view.members[node_id].name for node_id in quorum.voters)
-        raise rejected(
+        raise try_again(
             "endorsement-needed",
             f"{member.name} has given up its vote for a stop, and {change} needs both hosts",
             subject=member.name,

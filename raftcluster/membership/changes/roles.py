@@ -43,6 +43,7 @@ from raftcluster.membership.state.tables import (
     Commands,
     WritableClusterTables,
 )
+from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.generations import busy, endorsement_needed
 from raftcluster.membership.trust.manifests import is_endorsed
 
@@ -65,7 +66,7 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
     if role == "voter":
         quorum.check_quorum(member.name, names)
         if member.role == "observer" and member.node_id not in quorum.up:
-            raise rejected(
+            raise try_again(
                 "member-down", f"{member.name} is down, and could not vote", subject=member.name, remedy="start it"
             )
         return
@@ -75,7 +76,7 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
     named = view.chain_voters()
     if member.node_id in named and not is_endorsed(named, sorted(quorum.up)):
         down = ", ".join(sorted(names.get(node_id, node_id) for node_id in named if node_id not in quorum.up))
-        raise rejected(
+        raise try_again(
             "endorsement-needed",
             f"too few voters are up to endorse making {member.name} an observer; down: {down}",
             subject=member.name,

@@ -136,7 +136,7 @@ class Admission:
             self._refuse(stream, error)
         except Unavailable as error:  # The connection was lost, or the cluster did not decide in time.
             log.info("the join request from %s failed: %s", stream.address, error)
-            stream.close_with({"refused": error.code, "text": error.message, "remedy": "try again"})
+            stream.close_with({"refused": Unavailable.code, "text": error.message, "remedy": "try again"})
 
     def bundle(
         self,

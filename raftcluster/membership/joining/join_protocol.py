@@ -28,6 +28,7 @@ from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unava
 from raftcluster.internal import limits
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
+from raftcluster.membership.temporary import classified
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import ManifestLink
@@ -294,4 +295,4 @@ def refusal(answer: Mapping[str, Any]) -> RaftclusterError:
     code, text, remedy = (str(answer.get(name, ""))[:500] for name in ("refused", "text", "remedy"))
     if code == Unavailable.code:
         return Unavailable(text, remedy=remedy)
-    return rejected(code, text, remedy=remedy)
+    return classified(rejected(code, text, remedy=remedy))

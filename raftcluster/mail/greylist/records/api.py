@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import InProgress, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
@@ -177,15 +177,15 @@ class Records:
 
         Raises:
             Rejected: No pattern is given, a pattern is invalid, or too many selections were forgotten recently.
-            Unavailable: Either the cluster could not be reached, or the work did not finish within the deadline. In the
-                second case it continues in the background.
+            InProgress: The work did not finish within the deadline. It continues in the background.
+            Unavailable: The cluster could not be reached.
             OutcomeUnknown: The command was sent, and may or may not take effect.
         """
         end = time.monotonic() + deadline
         steps = self._forget(named, author, reason, deadline)
         while (step := next(steps))["searched"] < 1:
             if time.monotonic() >= end:
-                raise Unavailable(
+                raise InProgress(
                     "not all records have been forgotten yet",
                     subject=step["named"],
                     remedy="the rest is forgotten automatically as mail arrives",
