@@ -65,8 +65,8 @@ class Leases:
         Args:
             name: The cluster-wide name of the lease: up to 200 ASCII letters, digits and `_ . / @ -`, starting with a
                 letter or digit.
-            seconds: The lease's TTL. If its holder dies, the work stops for at most this long. The lease is renewed
-                after a third of the TTL.
+            seconds: The lease's TTL. If its holder dies, the work stops for at most this long, unless `at_least` ends
+                later. The lease is renewed after a third of the TTL.
             at_least: Minimum time in seconds for which the lease stays taken once acquired, even if it is released
                 earlier. Until then, not even the process that released it can reacquire it. This keeps a process that
                 starts slightly late from running a short job a second time.
@@ -92,7 +92,7 @@ class Leases:
     def list(self, *, consistency: Consistency = "local") -> list[Tenure]:
         """Return the leases that are currently held, sorted by name.
 
-        The list includes released leases whose `at_least` has not elapsed yet.
+        The list includes released and expired leases whose `at_least` has not elapsed yet.
 
         Raises:
             Unavailable: The node cannot provide this `consistency`.

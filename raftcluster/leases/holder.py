@@ -191,9 +191,11 @@ class Lease:
             elapsed, or if it was granted too late to be useful.
 
         Raises:
-            Unavailable: There is no quorum when the wait ends, or the node or worker was closed.
-            OutcomeUnknown: The lease may have been granted. If so, it stays taken for one TTL, without a holder.
-            Rejected: This object already holds the lease.
+            Unavailable: There is no quorum when the wait ends, the node or worker was closed, or the renewal thread
+                could not be started.
+            OutcomeUnknown: The lease may have been granted. If so, it stays taken without a holder until its TTL and
+                `at_least` have elapsed.
+            Rejected: This object already holds the lease, or the cluster has reached its limit of 10,000 leases.
         """
         self._check_not_held()
         self._join()
@@ -222,7 +224,7 @@ class Lease:
         return was_held
 
     def __enter__(self) -> Self:
-        """Acquire the lease. Raises `LeaseHeld` if it has a holder, even if that is the same thread."""
+        """Acquire the lease. Raise `LeaseHeld` if `acquire` returns False, even if this thread is the holder."""
         return self._entered(self.acquire())
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
@@ -256,7 +258,7 @@ class Lease:
         return was_held
 
     async def __aenter__(self) -> Self:
-        """Acquire the lease. Raises `LeaseHeld` if it has a holder, even if that is the same task."""
+        """Acquire the lease. Raise `LeaseHeld` if `aacquire` returns False, even if this task is the holder."""
         return self._entered(await self.aacquire())
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:

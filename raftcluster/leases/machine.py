@@ -3,15 +3,15 @@
 Tables
     leases    name -> [token, node id, node name, since, expires, kept until, released]
     expiries  end time (8 bytes, big-endian) + name -> ""; the row in `leases` can be deleted from that time on
-    state     "token" -> the last fencing token; "count" -> rows of `leases`
+    state     "token" -> the last fencing token; "count" -> the number of rows in `leases`
 
 Commands
-    ["acquire", name, node id, node name, term ms, at least ms] -> [token, expires]; `LeaseHeld`
-    ["renew", name, token, term ms]                             -> expires; `LeaseLost`
+    ["acquire", name, node id, node name, term ms, at least ms] -> [token, expires], or raises `LeaseHeld`
+    ["renew", name, token, term ms]                             -> expires, or raises `LeaseLost`
     ["release", name, token]                                    -> whether it was held
 
 Each token is greater than all earlier ones, for any name, even after their rows are gone. A lease is held until
-`expires`. If it is released early, nobody can acquire it before `kept until`.
+`expires`. Nobody can acquire it before `kept until`, even if it is released or expires earlier.
 
 This module is pure: it uses no clock and does no input or output.
 """
@@ -43,7 +43,7 @@ LEASE_NAME_BYTES: Final = 200
 LEASE_MIN_SECONDS: Final = 1.0
 """Minimum TTL of a lease. Renewal starts after a third of the TTL, which leaves enough time for an election."""
 LEASE_MAX_SECONDS: Final = 7 * 86_400.0
-"""Maximum TTL of a lease: one week."""
+"""Maximum TTL and maximum `at_least` of a lease: one week."""
 
 
 NAME: Final = "lease"

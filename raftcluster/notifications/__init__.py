@@ -3,6 +3,6 @@
 Start with `machine`, which defines the tables and commands; `api` is what applications call. A notification is
 acknowledged once for the whole cluster.
 
-A consumer's position is committed after its notifications are handled, and before more than one further batch is
-delivered. A crash therefore redelivers at most that batch.
+A consumer's position is committed after each batch of notifications is handled, and before the next batch is delivered.
+A crash therefore redelivers at most one batch.
 """

@@ -1,22 +1,23 @@
 """The notification state machine: a single bounded stream, in log order.
 
-Tables
-    items     position (8, big endian) -> [severity, text, key, payload, node, time, expires, repeats, acknowledged]
+Tables (a number that is not inside a list is stored as 8 bytes, big-endian)
+    items     position -> [severity, text, key, payload, node, time, expires, repeats, acknowledged]
               acknowledged is None or [author, node, time]
-    keys      dedupe key -> position of the item that is open under it
-    expiries  expires (8) + position (8) -> ""
+    keys      deduplication key -> position of the item that is open under it
+    expiries  expiry time + position -> ""
     cursors   consumer -> position up to which it has handled everything
-    state     "last", "dropped", "count", "consumers" -> a number (8)
+    state     "last", "dropped", "count", "consumers" -> a number
 
 Commands
     ["publish", severity, text, key, payload, ttl ms, node]  -> [position, whether it is new]
     ["acknowledge", position, author, node]                  -> [whether this was the first, author, node, time]
-    ["advance", consumer, position]                          -> position; a cursor never goes back
-    ["seek", consumer, position]                             -> position; in either direction
-    ["forget", consumer]                                     -> whether there was one
+    ["advance", consumer, position]                          -> the stored position, which never moves backward
+    ["seek", consumer, position]                             -> the stored position, which may move backward
+    ["forget", consumer]                                     -> whether the consumer had a stored position
 
-Positions increase and are never reused. A non-empty key is open from publication until its notification is acknowledged
-or expires. Publishing under an open key only increments `repeats`, and returns the existing position.
+Positions increase and are never reused. A non-empty key is open from publication until its notification is
+acknowledged, expires or is dropped. Publishing under an open key only increments `repeats`, and returns the existing
+position.
 
 When there are more than `NOTIFICATIONS` items, the oldest is dropped, whether or not a consumer has read it. "dropped"
 is the highest position lost this way, which lets a reader detect that it has missed something.
@@ -182,13 +183,13 @@ def check_consumer(consumer: Value) -> None:
 
 
 def check_position(position: Value) -> None:
-    """Raise `Rejected` unless `position` is a non-negative integer."""
+    """Raise `Rejected` unless `position` is a non-negative integer below 2**63."""
     if type(position) is not int or not 0 <= position < 2**63:
         raise Rejected(f"{position!a:.40} is no position in the stream", subject="position")
 
 
 def _check_payload(payload: Value) -> None:
-    """Check that a payload has only plain values, and stays within `NESTING` and `NOTIFICATION_BYTES`."""
+    """Raise `Rejected` unless a payload has only plain values, is not nested too deeply, and fits its size limit."""
     level = [payload]
     for _ in range(core_limits.NESTING - 4):
         deeper: list[Value] = []

@@ -73,7 +73,8 @@ def has_notes(given: dict[str, Value]) -> bool:
 def check_and_remove_notes(parameters: Parameters, given: dict[str, Value], version: int, *, is_command: bool) -> None:
     """Check the encoded arguments `given` against this version of the class, and then strip their notes.
 
-    Values that the class rejects anyway, such as an unknown enum member, pass this check.
+    Values that the class rejects anyway, such as an unknown enum member, pass this check. Missing fields are checked
+    only if `is_command` is true, because a read stores nothing.
 
     Raises:
         Misfit: The class would alter an argument. The arguments are left untouched.
@@ -125,7 +126,10 @@ def _check_unknown_fields(record: Encoding, plain: dict[str, Value], note: Note 
 
 
 def _check_missing_fields(record: Encoding, plain: dict[str, Value], note: Note | None, version: int) -> None:
-    """Raise `Misfit` for a field that the caller does not know, because its default could replace a stored value."""
+    """Raise `Misfit` for a field that the caller does not know, because its default could replace a stored value.
+
+    A caller with a newer version of the class may omit any field.
+    """
     if note is not None and note.version > version:
         return  # The next version has dropped the field on purpose.
     for name in record.fields or ():

@@ -5,7 +5,7 @@
     bytes    "b" and the bytes; inside a tuple they are escaped and terminated like a string
     UUID     "u" and its 16 bytes
     date     "d" and its ordinal day number in 4 bytes
-    datetime "l" and the microseconds since the year 1 in 8 bytes; with a time zone "z", and the same in UTC
+    datetime "l" if naive or "z" if aware, and the microseconds since the year 1 in 8 bytes (in UTC if aware)
     tuple    "t" and its items
 
 Ints and floats sort together. The distance distinguishes large ints that have the same nearest float.
@@ -59,7 +59,8 @@ def encode_basic_key(key: object) -> bytes:
 def decode_key(encoded: bytes) -> Any:
     """Decode the output of `encode_key`.
 
-    An integral number is returned as an int, even if it was a float. A datetime with a time zone is returned in UTC.
+    An integral number whose magnitude fits in 64 bits is returned as an int, even if it was a float. A datetime with a
+    time zone is returned in UTC.
     """
     if encoded.startswith(b"s"):
         return encoded[1:].decode()

@@ -51,7 +51,10 @@ _CLEARED_ITEMS: Final = 200
 _REASON_CHARACTERS: Final = 1_000
 """Length to which a failure reason is truncated."""
 _PAGE_LETTERS: Final = 50
-"""Maximum number of dead letters per read, so that they fit in a worker's frame."""
+"""Maximum number of dead letters per read, so that they fit in a worker's frame.
+
+Also the maximum number of ids in the error about unreadable dead letters.
+"""
 _TIMED_OUT: Final = "not acknowledged in time"
 """Reason for a dead letter whose last attempt ended without a call to `fail`."""
 _UNREADABLE: Final = "this version of the program cannot read the item"
@@ -164,7 +167,7 @@ class Queue(Replicated, Generic[V]):
     __limits = Table(_Limit, key=int)
     """Attempt limits by item id, for the items that have one."""
     __failures = Table(_Failure, key=int)
-    """The latest failure by item id, for the items that have had one."""
+    """The latest attempt that failed or was given back, by item id, for the items that have had one."""
 
     @command
     def put(self, item: V, priority: int = 0, bound: int | None = None) -> int:
@@ -251,10 +254,10 @@ class Queue(Replicated, Generic[V]):
         restart of a worker's node. A cluster call that is in flight when the wait ends may run until its own deadline.
 
         An item that cannot be read, for example because `upgrade=` fails on it, is skipped with a logged warning. That
-        counts as a failed attempt, and the item is ready again after a minute.
+        counts as a failed attempt. Unless it was the last one, the item is ready again after a minute.
 
         This method is meant for handles. Commands should use `take`, because no item can arrive while a command or read
-        runs. Inside one, `get` does not wait.
+        runs. Inside one, `get` does not wait, and does not skip unreadable items.
 
         Args:
             wait: Timeout in seconds, or None to wait indefinitely.
@@ -264,7 +267,9 @@ class Queue(Replicated, Generic[V]):
             The delivery, or None if no item became ready in time.
 
         Raises:
-            Rejected: A command or read asked to wait indefinitely, and no item is ready.
+            Rejected: An item is ready and `lifetime` is negative, or an unreadable item cannot be skipped because a
+                member runs release 0.2. Also raised if a command or read asked to wait indefinitely, and no item is
+                ready.
             Unavailable: There is no quorum when the wait ends, or the handle's node or worker was closed.
             OutcomeUnknown: An item may have been taken, but the wait ended or the cluster no longer has the result. The
                 item is redelivered after `lifetime`.
@@ -345,7 +350,7 @@ class Queue(Replicated, Generic[V]):
 
         Returns:
             True if the timeout was changed. False if the item is gone, is a dead letter, was taken again, or has failed
-            in this attempt.
+            or been given back in this attempt.
 
         Raises:
             Rejected: `lifetime` is negative.
@@ -369,7 +374,7 @@ class Queue(Replicated, Generic[V]):
 
         Returns:
             True if the failure was recorded. False if the item is gone, is a dead letter, was taken again, or has
-            already failed in this attempt.
+            already failed or been given back in this attempt.
 
         Raises:
             Rejected: `delay` is negative or infinite.
@@ -414,7 +419,7 @@ class Queue(Replicated, Generic[V]):
 
         Raises:
             Rejected: Some items cannot be read, for example because `upgrade=` fails on them. The error is raised after
-                all other dead letters have been yielded, and lists the ids.
+                all other dead letters have been yielded, and lists the first 50 ids.
         """
         until = self.now
         after = (0.0, 0)
@@ -511,7 +516,8 @@ class Queue(Replicated, Generic[V]):
     def count_ready(self) -> int:
         """Return the number of items that can be taken now.
 
-        Items whose delay or visibility timeout has expired are counted one by one, until `take` requeues them.
+        This includes items whose delay or visibility timeout has expired. Until `take` requeues those, counting them
+        requires a scan.
         """
         return len(self._ready) + sum(1 for _ in self._overdue())
 
@@ -655,7 +661,11 @@ class Queue(Replicated, Generic[V]):
         return failure.reason if failure is not None and failure.attempt == state.attempts else _TIMED_OUT
 
     def __count_dead(self) -> int:
-        """Count the dead letters: the items on their last attempt, minus those still running. Scans only the latter."""
+        """Return the number of dead letters.
+
+        That is the number of items that have started their last attempt, minus those whose attempt is still running.
+        Only the latter are scanned.
+        """
         running = self.__deaths.keys(start=(self.now, math.inf))
         return len(self.__deaths) - sum(1 for _ in running)
 

@@ -39,8 +39,8 @@ class Fault(NamedTuple):
     kind: Literal["unreadable", "dropped", "varying"]
     """The kind of fault.
 
-    A value cannot be decoded ("unreadable"), a stored field is lost ("dropped"), or a new field has no constant default
-    ("varying").
+    A value cannot be decoded ("unreadable"), a stored field is lost ("dropped"), or the default of a new field may
+    differ between reads ("varying"). A new required field is "unreadable".
     """
     fields: tuple[str, ...] = ()
     """The path to the fault, as stored field names. Collections, dicts and unions add no name."""

@@ -20,7 +20,10 @@ from raftcluster.objects.screening import Screening
 OBJECT_UPKEEP_SECONDS: Final = 0.25
 """Interval at which the leader checks for expired rows, and every node polls the catalogs that are incomplete."""
 SETTLED_SECONDS: Final = 10.0
-"""Interval at which a node rereads complete catalogs. It also does so whenever membership may have changed."""
+"""Interval at which a node rereads complete catalogs. It also does so whenever membership may have changed.
+
+Also the time for which a follower leaves the announcement of a membership change to the leader.
+"""
 
 log = logging.getLogger("raftcluster.objects")
 

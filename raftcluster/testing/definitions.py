@@ -1,7 +1,7 @@
 """Extraction of the definitions that one class needs from a script, without running the rest of the script.
 
 Only top-level imports, classes, functions and constants are selected, so the script does not need a `__main__` guard. A
-class that needs anything else fails with a `NameError`, which `replay` reports as a limitation.
+class that needs anything else fails with a `NameError`, which `replay` reports in a `NotReplayed` warning.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ _CONSTRUCTORS: Final = frozenset(
 )
 """Names of functions that only construct a value.
 
-An assignment counts as a constant if it calls only these, or the script's own dataclasses and named tuples.
+An assignment that calls anything other than these, or the script's own dataclasses and named tuples, does not count as
+a constant.
 """
 
 
@@ -60,7 +61,10 @@ def _available(script: ast.Module) -> dict[ast.stmt, set[str]]:
 
 
 def _constant_names(statement: ast.stmt, constructors: set[str], known: set[str]) -> set[str]:
-    """Return the names that an assignment binds, if it calls only `constructors` and uses only `known` names."""
+    """Return the names that an assignment binds, if it calls only `constructors` and uses only `known` names.
+
+    Otherwise, and for any other kind of statement, return an empty set.
+    """
     is_alias = type(statement).__name__ == "TypeAlias"  # Python 3.11 lacks this class.
     if not is_alias and not isinstance(statement, ast.Assign | ast.AnnAssign):
         return set()
