@@ -19,7 +19,7 @@ from raftcluster.errors import Refusal
 SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
 """Fallback directories for Postfix's programs, which are not in most users' $PATH."""
 POSTCONF_SECONDS: Final = 10.0
-"""Timeout for one run of `postconf`."""
+"""Timeout for one run of `postconf` or `postmap`."""
 
 MAPPINGS: Final = (
     "virtual_alias_maps",
@@ -184,7 +184,8 @@ class Configuration:
     def as_written(self, setting: str) -> str:
         """Return the raw value of a parameter or override, with its `$name`s unexpanded and its whitespace intact.
 
-        The first call runs `postconf` again.
+        As an exception, Postfix's defaults that depend on `compatibility_level` are expanded. The first call runs
+        `postconf` again.
         """
         return self._written.get(setting, "")
 
@@ -326,7 +327,8 @@ def postconf(*arguments: str, directory: str | os.PathLike[str] | None = None) -
 def look_up(key: str, table: str, directory: Path) -> str | None:
     """Look up a key in a table with `postmap`.
 
-    Returns an empty string if it finds nothing, and None if `postmap` cannot be run or times out.
+    Returns an empty string if `postmap` finds nothing or exits with an error, and None if it cannot be run or times
+    out.
     """
     command = [find("postmap") or "postmap", "-c", str(directory), "-q", key, table]
     try:

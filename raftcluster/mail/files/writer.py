@@ -2,7 +2,7 @@
 
 Suppose that an administrator stores a new version of the table `relay_domains`. Each host then takes three steps:
 
-1. It checks the new text against the places where this host's Postfix uses the table.
+1. If it already has the file, it checks the new text against the places where this host's Postfix uses the table.
 2. It writes the text and its index into the subfolder `.new`, and syncs both.
 3. It renames them over the previous ones. Postfix notices the new index automatically.
 
@@ -81,7 +81,7 @@ class Writer:
             remedy="check dmesg, and whether that file system is frozen",
         )
         self.errors: Sequence[str] = ()
-        """Descriptions, with remedies, of the places where Postfix uses a file in a way that stalls mail."""
+        """Descriptions, with remedies, of the Postfix settings that stall mail or keep the node from writing files."""
         self.status = FilesStatus(folder=str(folder), revision=0, problems={}, warnings={}, left_over=[])
 
     def apply(self, values: Mapping[str, Value], revision: int) -> None:

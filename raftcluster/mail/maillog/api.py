@@ -51,7 +51,7 @@ class MailLog:
     ) -> None:
         """Open the log in `folder`. `local` holds the settings, and `facts` is the content of node.json.
 
-        Old files are kept while `is_date_certain` returns False.
+        While `is_date_certain` returns False, no file is deleted for its age. The size limit still applies.
         """
         self._is_date_certain = is_date_certain
         self.folder = folder
@@ -177,10 +177,10 @@ class MailLog:
         """Return the state of the log.
 
         Returns:
-            A dict. `enabled` is whether the log is being written. `first` and `last` are the numbers of the oldest and
-            the newest entry, and `bytes` is the size of the files. `dropped` counts the entries that were dropped since
-            startup, and `unsure` those that may be lost because a sync failed. `trouble` describes the current problem,
-            if any. `export` is the state of the export, or None if there is none.
+            A dict. `enabled` is the setting of that name. `first` and `last` are the numbers of the oldest and the
+            newest entry, and `bytes` is the size of the files. `dropped` counts the entries that were dropped since the
+            log was opened or enabled, and `unsure` those that may be lost because a sync failed. `trouble` describes
+            the current problem, if any. `export` is the state of the export, or None if there is none.
         """
         writer, exporter, size, first, last = self._writer, self._exporter, 0, 0, 0
         try:

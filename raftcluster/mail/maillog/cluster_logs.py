@@ -108,7 +108,8 @@ def _page(
 ) -> LogPage:
     """Return a page of the log in `folder`, waiting up to `wait` seconds for new entries. See `merge.Source`.
 
-    If `durable` is given, later entries are left out, because their numbers may be reused after a power loss.
+    If `durable` is given, entries numbered above `durable()` are left out, because their numbers may be reused after a
+    power loss.
     """
     waited = 0.0
     try:

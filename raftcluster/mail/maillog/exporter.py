@@ -1,11 +1,14 @@
 """The mail log's exporter: a single thread that uses the log files as its queue.
 
-`sent` is the number of the last entry sent on this connection, and `position` that of the last one known to have
+`sent` is the number of the last entry sent on this connection, and `position` that of the last one assumed to have
 arrived. `position` is saved in a file. Syslog has no acknowledgments, and TCP accepts data that the receiver may never
-read. When a connection breaks, the exporter therefore rewinds to `position` and resends what followed. Delivery is at
-least once, and the numbers reveal duplicates. `position` trails `sent` by the last minute or 16 MiB, and by everything
-that the receiver's host has not acknowledged, since TCP retries for a quarter of an hour. When the node stops or the
-settings change, the receiver confirms that it has read everything by closing its side, so nothing is sent twice.
+read. When a connection breaks, the exporter therefore rewinds to `position` and resends what followed.
+
+Over TCP and TLS, delivery is at least once, and the numbers reveal duplicates. `position` trails `sent` by the last
+minute or 16 MiB, whichever is less. It also never passes data that the receiver's host has not acknowledged, since TCP
+retries for a quarter of an hour. When the node stops or the export settings change, the receiver confirms that it has
+read everything by closing its side, so nothing is sent twice. Over UDP, `position` trails by only a second, and with
+the operating system's log it does not trail at all.
 
 If files were deleted before they could be sent, the numbers show the gap, and a `Dropped` entry reports its length.
 
@@ -268,7 +271,7 @@ class Exporter(Background):
         return not self._changed.is_set()
 
     def _confirm(self, target: ExportTarget) -> None:
-        """Advance `position` to the last entry that is known to have arrived."""
+        """Advance `position` to the last entry that can be assumed to have arrived."""
         self._set_state("connected")
         now, acknowledged, groups = time.monotonic(), self._total - target.pending(), self._unconfirmed
         while (

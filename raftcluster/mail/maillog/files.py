@@ -4,8 +4,8 @@
     maillog/00000000000000052001.jsonl     from 52,001 on, being written
 
 A reader's position is therefore an entry number: the file names identify the file, and a binary search finds the line.
-A line without a newline was torn by a crash, and is truncated before anything is appended. Files are never renamed. Old
-ones are deleted, even while they are being read.
+Readers skip a last line without a newline, which is either still being written or was torn by a crash. A torn line is
+truncated before anything is appended. Files are never renamed. Old ones are deleted, even while they are being read.
 """
 
 from __future__ import annotations
@@ -201,7 +201,8 @@ class Appender:
     def retain(self) -> None:
         """Delete the oldest files until the log is within `keep_bytes` and `keep_days`.
 
-        The newest file always remains, because its name preserves the entry numbering.
+        One file always remains, because its name preserves the entry numbering. If even the newest file has expired, an
+        empty one replaces it.
         """
         found = [(each.path, each.path.stat()) for each in files(self.folder)]
         least = time.time() - self.settings.keep_days * DAY_SECONDS

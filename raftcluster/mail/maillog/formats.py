@@ -5,12 +5,12 @@ CEF is ArcSight's Common Event Format, version 0 ("Implementing ArcSight Common 
 and `\\`, and a value escapes `=`, `\\` and line ends. Other characters that are not printable are replaced, so no value
 can begin a line or a field.
 
-The syslog message follows RFC 5424, 6; its text is the CEF line in UTF-8 without a byte order mark, which parsers of
-CEF expect. The entry's number is in `meta sequenceId`, which wraps at 2147483647 (7.3.1), and unwrapped in an element
-of this project.
+The syslog message follows RFC 5424, 6. Unless postgrey's format is chosen, its text is the CEF line in UTF-8. It has no
+byte order mark, because CEF parsers do not expect one. The entry's number appears twice: in `meta sequenceId`, which
+wraps at 2147483647 (7.3.1), and in full in this project's own structured data element.
 
-A busy node formats thousands of entries a second. The parts of a message that do not depend on the mail are
-therefore built once and cached.
+A busy node formats thousands of entries a second. The parts of a message that do not depend on the mail are therefore
+built once and cached.
 
 `./run docs` generates `docs/reference/mail-log.md` from the tables. All functions are pure.
 """
@@ -228,7 +228,7 @@ def _cef_header(device: Device, category: str, action: str) -> str:
 
 
 def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
-    """Return an entry's CEF key=value pairs, with values of at most `limit` bytes. Empty values are omitted."""
+    """Return an entry's nonempty CEF key=value pairs. Each value is truncated to `limit` bytes before it is escaped."""
     decision, origin, cluster, reporter = _recurring_pairs(device, entry.category, entry.action, entry.source, limit)
     address = _address_pairs(entry.client)
     helo = entry.helo and f" shost={_value(entry.helo, limit)}"
@@ -308,7 +308,7 @@ def _printable(text: str, value_bytes: int = VALUE_BYTES) -> str:
 
 
 def syslog_message(entry: MailLogEntry, device: Device, pid: int, *, as_postgrey: bool = False) -> bytes:
-    """Format an entry as an RFC 5424 message."""
+    """Format an entry as an RFC 5424 message. With `as_postgrey`, a greylisting entry has postgrey's text, not CEF."""
     priority, host, signature, ids = _recurring_fields(device, entry.category, entry.action)
     stamp = _stamp(entry.time)
     if as_postgrey and entry.category == GREYLISTING:

@@ -7,4 +7,4 @@ from typing import Final
 from raftcluster.internal.limits import KIB
 
 MAILLOG_PAGE_BYTES: Final = 256 * KIB
-"""Size of one page of the mail log, the unit in which readers fetch it."""
+"""Target size of a page, the unit in which readers fetch the mail log. A page's last line may go beyond it."""

@@ -2,12 +2,13 @@
 
 One thread per node reads its pages, at most a few ahead. Existing entries are merged in order of time, according to
 each node's clock. When following the logs, new entries are sorted within a window of `HOLD_SECONDS`. A node that does
-not answer is reported once, and again when it recovers; it does not hold up the others. Lines are merged and passed to
-the node's clients unparsed: parsing would take ten times as long, in the interpreter that the checks need.
+not answer delays the merge of existing entries only until its request fails, and is reported once. When following, the
+node is retried, and reported again when it recovers. Lines are merged and passed to the node's clients unparsed,
+because parsing would take ten times as long and compete with the checks for the GIL.
 
 Wire protocol, on a connection of kind `logs`: the request {"after", "since", "wait"} is answered with {"lines", "last",
-"end", "oldest"} or {"error"}, any number of times. `after` is the number of the last entry that was read, so nothing is
-lost or repeated when a connection breaks or a node restarts.
+"end", "oldest"} or {"error"}. Requests may be repeated until an error ends the connection. `after` is the number of the
+last entry that was read, so nothing is lost or repeated when a connection breaks or a node restarts.
 """
 
 from __future__ import annotations

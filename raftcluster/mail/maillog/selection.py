@@ -24,8 +24,9 @@ def select_logs(
 ) -> Iterator[Mapping[str, Any]]:
     """Filter a mail log, keeping the entries that match all given patterns.
 
-    A pattern has the same syntax as a line in a file of the greylist's lists. An address is also found as it was before
-    SRS or BATV rewrote it, without its extension, and by both spellings of an international domain.
+    A pattern has the same syntax as a line in a file of the greylist's lists. It also matches other forms of a logged
+    address: the original that SRS or BATV rewrote, the address without its extension, and either spelling of an
+    international domain.
 
     Args:
         batches: The result of `Client.logs`.

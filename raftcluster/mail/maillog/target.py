@@ -31,9 +31,9 @@ class ExportTarget(ABC):
     """An open connection to the receiver of the export. Its methods may raise `OSError`."""
 
     resend_seconds = 0.0
-    """Entries sent at least this many seconds ago are assumed to have arrived."""
+    """Age in seconds at which a sent entry is assumed to have arrived, unless it is still `pending`."""
     resend_bytes = 0
-    """An entry is assumed to have arrived once at least this many bytes have been sent after it."""
+    """Number of bytes sent after an entry at which it is assumed to have arrived, unless it is still `pending`."""
     least_pause = 0.0
     """Minimum pause in seconds that the receiver needs after each group of entries during a backlog."""
 

@@ -121,7 +121,7 @@ class OpenWaits:
         return wait
 
     def expire(self, now: float) -> Iterator[MailWait]:
-        """Remove and yield the waits that have been idle for too long, and the oldest ones beyond the size limit."""
+        """Remove and yield the waits that have been idle for too long, and the longest idle beyond `REPORT_WAITS`."""
         while oldest := next(iter(self._by_age), None):
             if now - oldest.last < SILENCE_SECONDS:
                 if len(self._by_age) <= REPORT_WAITS:

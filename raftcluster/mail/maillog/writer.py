@@ -1,10 +1,10 @@
 """The mail log's writer: a bounded queue and a thread.
 
-Checks only append to the queue; they take no lock, encode nothing and never wait for the disk. The thread gathers
-entries for `GATHER_SECONDS` and writes them in small groups, because it holds the GIL while it encodes. If the queue is
-full or the disk fails, entries are dropped and counted; a `Dropped` entry reports them, and their numbers are skipped.
-The files are synced every second. Only entries up to `durable` may leave the node, because the numbers of later ones
-are reused after a power failure.
+Checks only append to the queue; they encode nothing, never wait for the disk, and normally take no lock. The thread
+gathers entries for `GATHER_SECONDS` and writes them in small groups, because it holds the GIL while it encodes. If the
+queue is full or the disk is nearly full or fails, entries are dropped and counted; a `Dropped` entry reports them, and
+their numbers are skipped. The files are synced every second. Only entries up to `durable` may leave the node, because
+the numbers of later ones are reused after a power failure.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from raftcluster.mail.maillog.settings import MailLogSettings
 MAILLOG_QUEUE: Final = 32_768
 """Queue capacity, enough for a few seconds at full load. On overflow, new entries are dropped and counted."""
 MAILLOG_GROUP: Final = 256
-"""Maximum number of lines written at a time. Encoding that many holds the GIL for 0.3 ms."""
+"""Maximum number of queued entries written at a time. Encoding that many holds the GIL for 0.3 ms."""
 MAILLOG_RESERVE_BYTES: Final = 64 * MIB
 """Free disk space below which nothing is logged, because the replicated tables need the space more."""
 
@@ -173,7 +173,7 @@ class MailLogWriter(Background):
             self._sync()
 
     def _check(self) -> None:
-        """Every second, apply changed settings and check the disk space; every hour, delete old files."""
+        """At most once a second, check the disk space. Delete old files every hour, and when applying new settings."""
         now = time.monotonic()
         if now < self._next_check:
             return

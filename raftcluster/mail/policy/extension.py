@@ -15,9 +15,10 @@ from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
 
 RESERVED_FILES: Final = 512
-"""File descriptors that Postfix's connections must leave free.
+"""Number of file descriptors that Postfix's connections must leave free.
 
-They are needed for storage, members, workers, DNS lookups and the web server.
+They are needed for storage, members, workers, DNS lookups and the web server. If the limit on open files is low, only
+half of that limit is reserved.
 """
 
 

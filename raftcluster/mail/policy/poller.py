@@ -1,7 +1,7 @@
 """The sockets of the policy server, in one epoll set.
 
 Postfix keeps its connections open and reuses them, with one request at a time on each. The poller reads from all ready
-connections before any request is checked, so that the requests share a log entry and their answers are written
+connections before any request is checked, so that the requests share a Raft log entry and their answers are written
 together. asyncio would handle them one by one, at several times the cost.
 """
 
@@ -52,7 +52,8 @@ class PolicyPoller:
         """Accept clients on `listeners`, and serve at most `limit` connections at a time.
 
         `warn` is called with the kind of a problem and its message. Failures that are not a client's fault count as
-        failures of `job`. `count_unanswered` is called for each request whose connection is closed without an answer.
+        failures of `job`. `count_unanswered` is called when a connection is closed with an unanswered request, unless
+        the client reset it during the check.
         """
         self._job = job
         self._count_unanswered = count_unanswered

@@ -32,9 +32,9 @@ def postfix_line(address: str, deadline: float, on_unavailable: Unavailable) -> 
 def to_smtpd_address(address: str) -> str:
     """Return the policy server's `address` in the form in which Postfix's smtpd can reach it.
 
-    smtpd runs in Postfix's queue directory, and in a chroot sees nothing else. A socket below that directory is
-    therefore given as a relative path, which works with and without a chroot. Any other socket causes a warning in the
-    log.
+    smtpd runs in Postfix's queue directory, and in a chroot sees nothing else. A Unix socket below that directory is
+    therefore given as a relative path, which works with and without a chroot. Any other address is returned unchanged,
+    and for a Unix socket a warning is logged.
     """
     kind, _, path = address.partition(":")
     if kind != "unix":

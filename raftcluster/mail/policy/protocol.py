@@ -192,7 +192,10 @@ def response(action: str) -> bytes:
 
 
 def to_mail(attributes: Attributes) -> Mail | None:
-    """Return the mail to be checked, or None unless the request is about a recipient (RCPT TO) of incoming mail."""
+    """Return the mail to be checked if the request is about a recipient (RCPT TO) of incoming mail.
+
+    Returns None for any other request, and for one that lacks the client's address or the recipient.
+    """
     get = attributes.get
     if get("request") != ACCESS_POLICY or get("protocol_state") != RCPT or is_outgoing(attributes):
         return None

@@ -8,16 +8,19 @@ node hangs, the server answers according to the setting `on_unavailable`. Checks
 repeated request gets the same verdict and counts once.
 
 1. Each request is either answered within the deadline, or its connection is closed without an answer, as Postfix
-   expects of a server that has a problem. The latter happens after malformed input, an incomplete request, or when the
-   client does not read its answers. The greylist counts such a request as a failed check, so the alarms see it.
+   expects of a server that has a problem. The latter happens after malformed input, an incomplete request or an
+   internal error, when the client does not read its answers, and when there are too many connections. The greylist
+   counts such a request as a failed check, so the alarms see it.
 2. All checks have the same timeout from their arrival, so the oldest batch is the next to become overdue. A verdict
-   that arrives after its deadline is dropped. A request that waited behind another on its connection is a batch of its
-   own.
-3. The sockets are not on the tick thread's loop. Parsing, matching and indexing the lists, and logging take as long as
-   clients and operators make them take, and must not delay heartbeats.
+   that arrives after its deadline is dropped. A request that waited `QUEUED_SECONDS` or more behind another on its
+   connection is a batch of its own.
+3. The sockets are not on the tick thread's loop. Parsing, logging, and matching and indexing the lists can take
+   arbitrarily long, depending on the clients and the lists, and must not delay heartbeats.
 4. The server's thread waits for the tick thread only to read changed settings, lists or allowed clients. If the tick
-   thread hangs, this costs 0.2 s once, as `greylist.brief_reads` explains. That time is reserved out of the deadline.
-5. Once a check has been overdue, `admission` limits the number of concurrent checks on the node.
+   thread hangs, this costs 0.2 s once, as `greylist.brief_reads` explains. That time is reserved out of the deadline,
+   up to `RESERVE_SHARE` of it.
+5. For `CALM_SECONDS` after a check was overdue, `admission` limits the number of concurrent checks that need the
+   cluster, and each check is a batch of its own.
 """
 
 from __future__ import annotations
@@ -130,7 +133,8 @@ class PolicyServer:
     ) -> None:
         """Configure a server for `greylist` at the address `listen`.
 
-        `deadline` is a hard limit: after that many seconds, the setting `on_unavailable` determines the answer.
+        `deadline` is a hard limit in seconds. If there is no verdict shortly before it, the setting `on_unavailable`
+        determines the answer.
         """
         if not 0 < deadline <= DEADLINE_MAX:
             raise Rejected(

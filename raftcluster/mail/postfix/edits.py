@@ -101,7 +101,7 @@ class Edits:
             self._changed[setting] = text
         else:
             helper = _helper_parameter(setting)
-            # After an earlier edit, the text already refers to the stand-in, and a parameter must not refer to itself.
+            # After an earlier edit, the text already refers to the helper, and a parameter must not refer to itself.
             self.set(helper, text.replace(f"${helper}", self.written(helper)))
             self.set(setting, f"${helper}")
 

@@ -176,7 +176,7 @@ class _Examiner:
             self._try_rule(rule)
 
     def _try_rule(self, rule: filter_rules.Rule) -> None:
-        """Test a rule on the usual marks with `postmap`, to detect a pattern that was copied incorrectly."""
+        """If a rule's pattern resembles `filter_rules.MARK`, test it with `postmap` to detect a faulty copy."""
         similarity = difflib.SequenceMatcher(None, rule.pattern, filter_rules.MARK).ratio()
         if similarity <= _MIN_PATTERN_SIMILARITY:
             return  # The site has its own pattern, which may be meant for other headers.
@@ -262,7 +262,7 @@ class _Examiner:
             self._seen.append(f"{port.key} answers with {code}.")
 
     def _can_greet(self, port: MasterService) -> bool:
-        """Return True for a port that speaks plain SMTP from the start. Otherwise, record why it is skipped."""
+        """Return True for a port with a known number that starts in plain SMTP. Otherwise, record why it is skipped."""
         if self._configuration.is_on("smtpd_tls_wrappermode", port):
             reason = "it starts with TLS"
         elif self._configuration.value(f"{port.command}_upstream_proxy_protocol", port):
@@ -287,7 +287,7 @@ class _Examiner:
             return error
 
     def _greet_policy_services(self) -> None:
-        """Probe each policy service that mail can reach, only once if several servers share the same policy check."""
+        """Probe each policy service that mail can reach. A policy check that several servers share is probed once."""
         server_by_check = {}
         for server, restriction in self._restrictions_in_force():
             if restriction.name == policy_services.ASK:

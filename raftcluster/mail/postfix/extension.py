@@ -37,9 +37,10 @@ FAILURES_BEFORE_ALARM: Final = 2
 
 
 class PostfixExtension(Extension):
-    """The node extension that monitors the host's Postfix, in a `Service` and on any node that holds mail.
+    """The node extension that monitors the host's Postfix.
 
-    The shared files that the node writes have their own alarm, so their findings are omitted here.
+    It is active in a `Service` and on any node that holds mail, but never on an arbiter. The shared files that the node
+    writes have their own alarm, so their findings are omitted here.
     """
 
     name = "postfix"
@@ -98,7 +99,7 @@ class PostfixExtension(Extension):
         )
 
     def _check(self, configuration: Configuration, use: PostfixUse) -> list[Finding]:
-        """Return the findings, and pass on the settings that the greylist depends on. Called by the watcher."""
+        """Return the findings, and pass Postfix's `recipient_delimiter` to the greylist. Called by the watcher."""
         # Imported lazily: a node on a host without Postfix needs none of the rules.
         from raftcluster.mail.postfix import api, unserved
 

@@ -112,7 +112,10 @@ def _check_own_mail(
 def _check_connection_settings(
     configuration: Configuration, server: MasterService, question: Restriction
 ) -> Iterator[Finding]:
-    """Yield a finding if smtpd cannot reach the policy server, or defers all mail while it gets no answer."""
+    """Yield a finding if smtpd cannot reach the policy server, or unintentionally defers mail while the node is down.
+
+    The deferral counts as unintentional if the default action is Postfix's own default, or one that it does not know.
+    """
     asked = address(question.argument)
     action = policy_services.default_action(configuration, server, question)
     remedy = f"Write it as `{ASK} {{ {asked}, timeout=5s, default_action=DUNNO }}`."

@@ -1,4 +1,4 @@
-"""Adds the policy check, with which Postfix queries the policy server about incoming mail, and only about that.
+"""Adds the policy check that makes Postfix query the policy server about incoming mail, but not about outgoing mail.
 
 Postfix evaluates several lists of restrictions for each recipient. A list ends at the first restriction that permits or
 rejects the mail, and a permit ends only its own list. Greylisting neither permits mail nor rejects it permanently, so
@@ -6,6 +6,7 @@ the position of the policy check determines only which mail has to wait. That po
 
 1. The policy check must come before any restriction that accepts all incoming mail, or nothing is greylisted.
 2. It must come after the permits for the site's own clients and for all who may relay, or outgoing mail is greylisted.
+   Only the permit for authenticated clients is optional, because the policy server never defers them.
 3. A missing permit may be added only at the end of a list, or before its final `permit`. Anywhere else it would let
    clients skip the restrictions that follow.
 

@@ -37,7 +37,7 @@ class _Exposure(NamedTuple):
 
 
 def check(configuration: Configuration, server: MasterService, policy: str) -> Iterator[Finding]:
-    """Yield a finding if it is certain that outsiders reach the outgoing check at this server."""
+    """Yield a finding if outsiders' relay attempts or incoming mail are certain to reach a server's outgoing check."""
     for exposure in _exposures(configuration, server, policy):
         if _is_certain(configuration, server, exposure):
             problem = (
@@ -52,7 +52,10 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> I
 
 
 def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
-    """Yield a remark for each server at which only a table or a firewall can keep outsiders from the outgoing check."""
+    """Yield a remark for each outgoing check that has no barrier before it, but that outsiders may be unable to reach.
+
+    A table, a required client certificate or a firewall may keep them out. Servers on a loopback address are skipped.
+    """
     for server in paths.servers(configuration):
         if server.type == "inet" and to_endpoint(server.name).is_loopback:
             continue
