@@ -26,11 +26,11 @@ from raftcluster.status import Deferral, Rates, WaitingRow
 ACTIVITY_SECONDS: Final = 310
 """How long per-second counts are kept: enough for five minutes of ten-second averages."""
 ACTIVITY_DEFERRALS: Final = 100
-"""Maximum number of recent deferrals that the status page lists."""
+"""Maximum number of recent deferrals that each node keeps, and that the status page lists."""
 ACTIVITY_PASSES: Final = 1_000
 """Number of recent passes that are kept, so that the status page can omit deferrals whose mail has since passed."""
 ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
-"""Time without a retry after which deferred mail counts as abandoned, as in the report."""
+"""Time without a retry after which deferred mail counts as abandoned, as in the mail log's report."""
 
 
 NO_VERDICT: Final = "none"

@@ -9,9 +9,9 @@ from raftcluster.internal.limits import MIB
 ADDRESS_BYTES: Final = 6_144
 """Maximum length of a sender or recipient in a record. Longer addresses are shortened."""
 DNS_WAIT_SECONDS: Final = 1.0
-"""How long a check waits for DNS before it continues without the answer."""
+"""How long a check waits for DNS before it continues without the answer. Also the timeout of a name server probe."""
 DNSBL_TEST_SECONDS: Final = 60.0
-"""Interval between tests of a blocklist."""
+"""Interval between tests of a blocklist. Also how long the alarm lasts after a blocklist has refused a query."""
 DNS_ABSENT_SECONDS: Final = 300.0
 """Maximum time for which a negative DNS answer is cached."""
 SPF_SECONDS: Final = 20.0

@@ -11,7 +11,10 @@ V = TypeVar("V")
 
 
 class Cache(Generic[K, V]):
-    """A cache that drops its oldest entries when it is full. One thread owns it, but any thread may call `get`."""
+    """A cache that, when it is full, drops the entries that were least recently stored or touched.
+
+    One thread owns the cache, but any thread may call `get`.
+    """
 
     def __init__(self, most_bytes: int) -> None:
         self._entries: OrderedDict[K, tuple[float, V, int]] = OrderedDict()

@@ -36,7 +36,10 @@ class SpfResult(NamedTuple):
     Empty if the client does not pass, or if the record might let any client pass, as `+all` does.
     """
     domains: tuple[str, ...] = ()
-    """The domains whose records led to the match. The sender's comes first, followed by those that it includes."""
+    """The domains whose records led to the match: the sender's, followed by each `include` or `redirect` target.
+
+    Empty if `named_as` is empty.
+    """
 
 
 class CompiledSpf(NamedTuple):
@@ -60,4 +63,4 @@ class DnsFacts:
 
     spf: SpfResult = SpfResult()  # noqa: RUF009 (immutable)
     listed_by: str = ""
-    """The zone of a blocklist that lists the client, or an empty string."""
+    """The zone of a blocklist that lists the client, with any access key masked. Empty if there is none."""

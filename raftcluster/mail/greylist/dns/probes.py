@@ -57,7 +57,7 @@ class Probes:
         return refusal if time.monotonic() < end else self._zones.get(zone, "")
 
     def test_servers(self) -> None:
-        """Schedule a test of the name servers, which repeats as long as the first configured server is failing."""
+        """Schedule a test of the name servers, which repeats while the first one is failing or none is configured."""
         self._needs_test = True
         if self._testing is None or self._testing.done():
             self._testing = asyncio.create_task(self._test_servers())

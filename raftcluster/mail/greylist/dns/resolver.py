@@ -25,7 +25,10 @@ from raftcluster.mail.greylist.dns.wire import DnsAnswer, is_reply, is_truncated
 DNS_NEXT_SERVER_SECONDS: Final = 0.2
 """How long to wait for a name server before also querying the next one. Does not apply to blocklist queries."""
 DNS_QUERY_SECONDS: Final = 5.0
-"""Timeout for a query to one server. Also how long a failed lookup is cached before it can be retried."""
+"""Timeout for a query to one server.
+
+Also how long a failed lookup is cached. A blocklist answer from a fallback server is cached for at most this long.
+"""
 DNS_CACHE_BYTES: Final = 8_192 * KIB
 """Maximum size of the answer cache, about 10,000 answers."""
 
@@ -129,7 +132,8 @@ class CachingResolver:
     async def _ask_servers(self, name: str, kind: str, hedge_delay: float | None) -> _Outcome:
         """Query the servers in order until one answers.
 
-        The next server is queried when the previous one fails, or after `hedge_delay` seconds unless that is None.
+        The next server is queried when the previous one fails, or after `hedge_delay` seconds unless that is None. A
+        name that is invalid or may not be looked up gets an empty answer without any query.
         """
         try:
             question = to_question(os.urandom(2), name, kind)
@@ -169,7 +173,7 @@ async def _first_answer(servers: list[Server], question: bytes, hedge_delay: flo
 
 
 async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswer | None:
-    """Query one server, and return its answer, or None if none arrives in time.
+    """Query one server, and return its answer. Return None if the query fails or no usable answer arrives in time.
 
     Each query is sent from its own port, which makes answers harder to spoof.
     """

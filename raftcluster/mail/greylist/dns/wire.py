@@ -175,7 +175,10 @@ class _Reader:
         raise OverflowError
 
     def _name(self, at: int, *, follow: bool) -> tuple[str, int]:
-        """Return the name at offset `at`, and the offset after it. Without `follow`, stop at a compression pointer."""
+        """Return the name at offset `at`, and the offset at which reading stopped.
+
+        Without `follow`, reading stops after a compression pointer, so that offset is the start of the next field.
+        """
         message = self._message
         labels = list[bytes]()
         for _ in self._steps:

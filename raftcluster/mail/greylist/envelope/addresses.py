@@ -105,7 +105,7 @@ def mailbox_of(address: bytes) -> bytes:
 
 
 def without_srs(address: bytes) -> bytes:
-    """Return the original sender inside a lowercase SRS address. Any other address is returned unchanged."""
+    """Return the original sender inside a lowercase SRS0 address. Any other address is returned unchanged."""
     found = _SRS.fullmatch(address)
     return found[2] + b"@" + found[1] if found else address
 

@@ -110,7 +110,11 @@ def _is_generated(name: str | None) -> bool | None:
 
 @lru_cache(maxsize=_RECENT_NAMES)
 def _split_name(name: str | None) -> tuple[str, str]:
-    """Split a name into the labels before its registered domain, and that domain."""
+    """Split a name into the labels before its registered domain, and that domain.
+
+    Both are empty for an invalid name. The first part is the whole name if the name has no registered domain, or lies
+    directly under a private suffix.
+    """
     name = (name or "").lower().rstrip(".")
     if not _NAME.fullmatch(name):
         return "", ""

@@ -17,7 +17,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport import sockets
 
 LOOK_UP_SECONDS: Final = 300.0
-"""Interval at which the members' host names are resolved. They are also resolved after each membership change."""
+"""Interval at which the members' host names are resolved. They are also resolved when the set of names changes."""
 RETRY_SECONDS: Final = 1.0
 """Polling interval while some member has not yet connected to this node."""
 

@@ -46,7 +46,11 @@ class DryRun:
         self._pipeline = Pipeline(screen, packer, self, dns, self.facts.append)
 
     def run(self, current: SettingsRevision, mail: Mail) -> dict[str, Value] | str:
-        """Return the explanation of the final verdict, or only its reason if the mail is exempt. Raises `Rejected`."""
+        """Return the explanation of the final verdict, or only its reason if the mail is exempt.
+
+        Raises `Rejected` for an invalid mail, and `Unavailable` if a read or lookup times out or the lists are not
+        indexed yet.
+        """
         final: list[Answer] = []
 
         def on_answers(places: Sequence[int], answers: Sequence[Answer]) -> None:

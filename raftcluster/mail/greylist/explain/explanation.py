@@ -1,4 +1,14 @@
-"""Builds the explanation of a verdict from the tables."""
+"""Builds the explanation of a verdict from the tables.
+
+In addition to the keys that `Greylist.explain` describes, its result has these:
+
+* `passes_at_ms` is the time at which the wait ends, and `cluster_time_ms` is the time of the explanation.
+* `network`, `sender` and `recipient` are the triplet in normal form, and `key` is its record's key in hexadecimal.
+* `pool` is the client's pool, or None.
+* `delay_seconds`, `window_seconds` and `life_seconds` are the durations that apply to the mail, and `settings_revision`
+  is the revision of the settings that they come from.
+* `reply` is the reply text for a deferred mail, and is empty for one that passes. The `Explainer` adds this key.
+"""
 
 from __future__ import annotations
 

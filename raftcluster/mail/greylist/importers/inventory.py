@@ -50,7 +50,7 @@ class Inventory:
     settings: dict[str, Value] = field(default_factory=dict)
     """The settings that the operator chose explicitly in the previous greylister."""
     defaults: dict[str, Value] = field(default_factory=dict)
-    """The previous greylister's default values, for the settings that the operator did not choose."""
+    """The previous greylister's default values, which apply to the settings that are not in `settings`."""
     lists: list[tuple[Path, str]] = field(default_factory=list)
     """(path, subject) for each whitelist file. The subject is what its patterns match: `client` or `recipient`."""
     entries: list[dict[str, Value]] = field(default_factory=list)

@@ -1,9 +1,9 @@
 """Importer for postgrey's databases and whitelists.
 
-    postgrey.db           network/sender/recipient -> first,last      it has passed if the two are a delay apart
-    postgrey_clients.db   address -> passes,last
+    postgrey.db           network/sender/recipient -> first,last    (the times of the first and the last attempt)
+    postgrey_clients.db   address -> passes,last                    (the number of passes, and the time of the last)
 
-With `--privacy` each key is replaced by its SHA-1.
+A triplet has passed if its two times are at least the delay apart. With `--privacy` each key is replaced by its SHA-1.
 """
 
 from __future__ import annotations

@@ -34,8 +34,8 @@ _PROCESS_OPTIONS: Final = frozenset(
 def find(source: Path | None, config: Path | None, found: Inventory) -> Options:
     """Return postgrey's options from the file `config`.
 
-    If `config` is None, they come from the running postgrey that uses the database `source`, or else from the
-    distribution's file under /etc.
+    If `config` is None, they come from the running postgrey that uses the database `source` (any running postgrey if
+    `source` is None), or else from the distribution's file under /etc. If there is neither, the result is empty.
     """
     if config is None:
         for pid, options in running_postgreys():

@@ -75,7 +75,9 @@ def from_file(content: IO[bytes]) -> Iterator[Item]:
 def from_server(address: str, pattern: str) -> Iterator[Item]:
     """Yield the items whose keys match `pattern`, assuming that their values are numbers.
 
-    `address` is `redis://HOST:PORT/DB` or the path of a socket. Raises `Rejected` if the server cannot be read.
+    Keys with characters other than ASCII letters, digits and `_ : . { } -` are skipped. `address` is
+    `redis://HOST:PORT/DB` or the path of a socket. Raises `Rejected` if the server cannot be read, or if `address`
+    contains a password.
     """
     if "@" in address and "://" in address:
         raise Rejected(

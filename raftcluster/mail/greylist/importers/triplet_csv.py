@@ -1,7 +1,7 @@
 """Importer for triplets in a CSV file: client, sender, recipient, and optionally first, last, passed.
 
 A header line, which may follow a title, can reorder the columns and add others. A triplet without times is treated as
-having just passed.
+having just been seen. It counts as passed unless the column `passed` says otherwise.
 """
 
 from __future__ import annotations
