@@ -95,9 +95,9 @@ def _check_submission(configuration: Configuration, node: Endpoint) -> Iterator[
 
 
 def _check_attached_messages(configuration: Configuration) -> Iterator[Finding]:
-    """Yield a finding if a table was added to `header_checks` that is not applied to attached messages.
+    """Yield a finding if a table that was added to `header_checks` does not apply to attached messages.
 
-    `postfix lines` gives the cleanup service with the rule a copy of the site's tables as its `nested_header_checks`.
+    `postfix lines` copies the site's tables into `nested_header_checks` of the cleanup service that applies the rule.
     That copy does not follow later changes of main.cf.
     """
     name = "nested_header_checks"
@@ -249,7 +249,7 @@ def _check_filters(
 def _check_missed_filters(
     configuration: Configuration, port: MasterService, holds: Sequence[Hold], node: Endpoint, release: Endpoint
 ) -> Iterator[Finding]:
-    """Yield findings for content filters that held mail never passes, or after which it is held again."""
+    """Yield findings if held mail skips a content filter, or is held again after the release port's filter."""
     port_filter = paths.content_filter(configuration, port)
     for hold in holds:
         skipped = [target for target in hold.missed if target != port_filter]

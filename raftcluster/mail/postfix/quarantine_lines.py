@@ -79,9 +79,10 @@ _DECIDING_ACTION: Final = re.compile(r"reject|discard|redirect|hold", re.IGNOREC
 def add_lines(
     edits: Edits, configuration: Configuration, node: Endpoint, release: Endpoint, marked_by: Marker | None
 ) -> None:
-    """Add the transport to `node`, the rule for marked mail, and the port `release`.
+    """Add the transport to `node`, the rule for marked mail, and the port `release` if it is a loopback address.
 
-    Raises `Refusal` if the site has no place for the rule, or uses that port for something else.
+    Raises `Refusal` if they cannot be added safely, for example because the site has a typo, a conflicting rule or no
+    place for the rule, or uses that port for something else.
     """
     entrances = paths.required_entrances(configuration)
     for entrance in entrances:
@@ -125,7 +126,10 @@ def _add_transport(edits: Edits, configuration: Configuration, name: str) -> Non
 
 
 def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, target: str) -> None:
-    """Redirect the site's existing rules to `target`, such as those that name the stock `lmtp` service."""
+    """Point the site's existing quarantine rules at `target`, for example if they name the stock `lmtp` service.
+
+    For a rule in a file, this only adds a comment that asks the administrator to edit it.
+    """
     edits.explain("Quarantine: the present rules use that transport.")
     corrected: set[str] = set()
     for rule in filter_rules.all_rules(configuration, node):
@@ -146,7 +150,7 @@ def _correct_rules(edits: Edits, configuration: Configuration, node: Endpoint, t
 
 
 def _add_rule(edits: Edits, configuration: Configuration, route: MailRoute, target: str) -> list[Hold]:
-    """Add the rule at the end of a route, and return the ways in which it will hold mail."""
+    """Add the rule at the end of a route, and return a `Hold` for each service at which it will apply."""
     _check_place_for_rule(configuration, route, target)
     entrance = route.entrance
     last_services = route.returns or (entrance,)
@@ -324,7 +328,10 @@ def _keep_from_holding_again(edits: Edits, configuration: Configuration, route: 
 
 
 def _missed_filter(configuration: Configuration, holds: Sequence[Hold]) -> str:
-    """Return the content filter that all held mail has skipped, or "". Raises `Refusal` if that varies."""
+    """Return the content filter that all held mail has skipped, or "" if no held mail skips one.
+
+    Raises `Refusal` if only some mail skips a filter, or if mail skips anything but that one `content_filter`.
+    """
     early_hold = next((hold for hold in holds if hold.missed), None)
     if early_hold is None:
         return ""

@@ -88,7 +88,7 @@ def is_barrier(restriction: Restriction) -> bool:
 def may_refuse_outsiders(restriction: Restriction) -> bool:
     """Return True for an access table that may act as a barrier against relaying.
 
-    That is a table with a catch-all entry that may reject, or a table of clients that cannot be read.
+    That is a table with a catch-all or negated entry that may reject, or a table of clients that cannot be read.
     """
     if not restriction.table or restriction.is_trial:
         return False

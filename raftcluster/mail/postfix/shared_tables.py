@@ -23,7 +23,9 @@ _TABLE_LIST_SUFFIXES: Final = ("_maps", "_checks", "_domains", "mydestination", 
 def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
     """Add the `CHANGED` table to each list that names an unindexed file in `folder` and would miss its changes.
 
-    Which file serves which purpose is the administrator's choice, so no command adds a new reference to a shared file.
+    Nothing is added until the node has written that table. Parameters that are not known to accept another table are
+    skipped. Which file serves which purpose is the administrator's choice, so no command adds a new reference to a
+    shared file.
     """
     changed = Path(folder, CHANGED)
     if not exists(changed):  # The node has not written it yet, and a missing table defers mail.

@@ -53,7 +53,7 @@ def all_mistakes(configuration: Configuration) -> Iterator[Mistake]:
 
 
 def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mistake]:
-    """Yield the typos in the restrictions of an SMTP server, and in the checks of its cleanup service."""
+    """Yield the typos in an SMTP server's restrictions, its master.cf entry, and its cleanup service."""
     for name in (*LISTS, *configuration.classes(server)):
         if name not in LISTS and not configuration.value(name, server):
             yield Mistake("smtpd_restriction_classes", f"the class `{name}` has no definition")
@@ -85,7 +85,7 @@ def _list_mistakes(configuration: Configuration, items: Sequence[Restriction]) -
 
 
 def entry_mistakes(service: MasterService) -> Iterator[Mistake]:
-    """Yield a mistake for the first non-option word in the entry of an smtpd, pickup, cleanup or lmtp service."""
+    """Yield a mistake for the first malformed option in the entry of an smtpd, pickup, cleanup or lmtp service."""
     words = iter(split_list(service.arguments.replace(",", ";")))  # Commas separate nothing in master.cf.
     for word in words:
         if word == "-o" and "=" in next(words, ""):

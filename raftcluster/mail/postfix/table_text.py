@@ -35,7 +35,10 @@ def is_table(item: str) -> bool:
 
 
 def read_entries(table: str) -> list[Entry] | None:
-    """Return the entries of a table, or None for a database, or for a file that is unreadable or too large."""
+    """Return the entries of a static table, an inline table, or one of the `FILE_TABLE_TYPES`.
+
+    Returns None for any other type, such as a database or a pipemap, and for a file that is unreadable or too large.
+    """
     kind, _, name = table.removeprefix("proxy:").partition(":")
     if kind == "static":
         return [Entry("", without_braces(name))]  # `static:ACTION` gives the same result for every key.

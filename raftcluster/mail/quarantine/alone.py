@@ -177,7 +177,10 @@ class AloneReleases(Background):
             self.wake()
 
     def deliver(self, ident: bytes, number: int, author: str, send: Callable[[], str]) -> None:
-        """Write a note, call `send`, and add its answer to the note. Call this within `exclusive`."""
+        """Write a note, call `send`, and add its answer to the note. Call this within `exclusive`.
+
+        If `send` raises `DeliveryFailed`, the note is deleted. After any other error, it stays with an unknown outcome.
+        """
         note = ReleaseNote(ident, number, time.time_ns() // 1_000_000, author)
         self._write(note)
         try:
@@ -227,7 +230,11 @@ class AloneReleases(Background):
         return pause
 
     def _settle(self, note: ReleaseNote) -> None:
-        """Report a note if it has not been reported yet, and delete it if its message no longer exists."""
+        """Report a note if it has not been reported yet, and delete it if its message no longer exists.
+
+        If the note's outcome is unknown and the cluster already records a delivery, nothing is proposed, and the note
+        counts as reported.
+        """
         try:
             release = self._read(note)
         except UnknownMessage:

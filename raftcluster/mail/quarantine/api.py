@@ -69,7 +69,7 @@ QUARANTINE_SECONDS: Final = float(DEFAULT_RETENTION)
 A message that is captured with exactly this lifetime follows the `retention` setting instead.
 """
 QUARANTINE_PAGE: Final = 100
-"""Maximum number of messages on one page of the list."""
+"""Maximum number of messages on one page of `list`, `search` or `select`."""
 QUARANTINE_PAGE_BYTES: Final = 1 * MIB
 """Size limit of one page of the list, so that the page fits in a frame."""
 
@@ -213,7 +213,7 @@ class Quarantine:
         since: float = 0.0,
         consistency: Consistency = "local",
     ) -> Listing:
-        """Return a page of the held messages, in the order of their capture.
+        """Return a page of the held messages in the order of their ids, which sort by creation time.
 
         A search matches any part of an address, and ignores case. A page of a search may be empty even though more
         pages follow.
@@ -262,11 +262,11 @@ class Quarantine:
     ) -> SearchPage:
         """Return a page of the held messages that match all given terms, newest first.
 
-        A term matches as a case-insensitive substring. An address is also found without its extension (`+shop`), as it
-        was before SRS or BATV rewrote it, and by both spellings of an international domain.
+        A term matches as a case-insensitive substring. It also matches other forms of an address: the address without
+        its extension (`+shop`), the original that SRS or BATV rewrote, and either spelling of an international domain.
 
-        A call returns after about a second, so a page may be short or empty even though more pages follow. Conclude
-        that nothing matches only when `next` is empty and no page has counted a message as `unread`.
+        A call stops searching after about a second, so a page may be short or empty even though more pages follow.
+        Conclude that nothing matches only when `next` is empty and no page has counted a message as `unread`.
 
         Args:
             cursor: The `next` of the previous page. By default, the search starts with the newest message.
@@ -396,6 +396,7 @@ class Quarantine:
         Raises:
             UnknownMessage: The quarantine holds no such message.
             DeliveryFailed: The message cannot be read.
+            Unavailable: Neither this host nor any reachable member has the message.
             Tampered: The message differs from what was captured.
             Rejected: No `open_message` is attached.
         """
@@ -421,7 +422,8 @@ class Quarantine:
             DeliveryFailed: The message cannot be read.
             Tampered: The record or the message differs from what was captured.
             Rejected: No `open_message` is attached, or a member's version lacks the feature.
-            Unavailable: The cluster cannot record the export, so the message is not returned.
+            Unavailable: The cluster cannot record the export, so the message is not returned. Also raised if neither
+                this host nor any reachable member has the message.
         """
         self._attachment.check_can_read()
         ident = to_ident(id)
@@ -494,6 +496,7 @@ class Quarantine:
         """Change settings for the whole cluster.
 
         A new `retention` also applies to the messages that are already held, so shortening it removes the older ones.
+        Messages that were captured with a `lifetime` other than the default keep that lifetime.
 
         Args:
             changes: The new values by name. `retention` is a number of seconds or a string such as `14d`, from an hour
@@ -564,13 +567,13 @@ class Quarantine:
     def release_alone(self, id: str, number: int, *, author: str = "", again: bool = False) -> RecipientState:
         """Deliver a held message to one of its recipients, even if the cluster has no quorum.
 
-        With a quorum, this is the same as `release`. Without one, the node records the release on its own disk, and
-        reports it to the cluster and the audit trail once there is a quorum again. Until then no other node knows about
-        it, so a release on another node delivers the message a second time. Nor does this node know what the others
-        have done since it was cut off.
+        With a quorum, this claims the recipient and records the outcome as `release` does. Without one, the node
+        records the release on its own disk, and reports it to the cluster and the audit trail once there is a quorum
+        again. Until then no other node knows about it, so a release on another node delivers the message a second time.
+        Nor does this node know what the others have done since it was cut off.
 
-        Unlike `release`, it uses this host's Postfix even if the host that held the message is down and configured
-        differently. The message may then bounce, or skip a filter.
+        If the host that held the message is down and its Postfix is configured differently, `release` fails, but this
+        method uses this host's Postfix. The message may then bounce, or skip a filter.
 
         Args:
             id: The id of the message.
@@ -666,7 +669,8 @@ class Quarantine:
             author: Who releases the messages, for the audit trail.
 
         Returns:
-            The outcome for each recipient.
+            The outcome for each selected recipient that did not have the message yet. A message that cannot be looked
+            up gets one failed outcome, with the recipient number 0.
 
         Raises:
             Rejected: An id is malformed, or `recipient` is only a part of an address.

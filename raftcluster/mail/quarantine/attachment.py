@@ -23,9 +23,9 @@ Deliver = Callable[[Envelope, Recipient, bytes, Callable[[], float]], str]
 """A function that delivers a message to one recipient, and returns the server's answer.
 
 It receives the envelope, the recipient, the message, and a function that returns the seconds left on the claim. It is
-called once per claim, on the caller's thread. It raises `DeliveryFailed` if the message was definitely not accepted,
-and `OutcomeUnknown` if it may have been. It must not complete the transaction once the time is up, because another node
-may then be delivering the message.
+called at most once per release, on the caller's thread. It raises `DeliveryFailed` if the message was definitely not
+accepted, and `OutcomeUnknown` if it may have been. It must not complete the transaction once the time is up, because
+another node may then be delivering the message.
 """
 
 OpenMessage = Callable[[str], BinaryIO]

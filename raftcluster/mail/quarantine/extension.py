@@ -34,7 +34,10 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 QUARANTINE_STREAMS: Final = 16
-"""Maximum number of concurrent message requests from members. Further ones are refused and retried."""
+"""Maximum number of concurrent streams from members. Further ones are refused.
+
+The limit applies separately to requests for copies, which are retried, and to the streams of `handing_back`.
+"""
 
 
 FOLDER: Final = "quarantine"

@@ -68,7 +68,7 @@ def to_outline(configuration: Configuration) -> Outline:
 
 
 def differences(own: Outline, theirs: Outline) -> list[str]:
-    """Return the names of the entries in which two summaries of a Postfix configuration differ."""
+    """Return the names of the entries that differ between two outlines. An entry that either one lacks is ignored."""
     names = [name for name in own if name in theirs]
     if _RELAYED in names:
         names.remove("relay_domains")
@@ -84,7 +84,10 @@ class HandingBack(Background):
     def __init__(
         self, links: MemberLinks, local: LocalStore, other_members: Callable[[], Mapping[str, str]], deliver: Deliver
     ) -> None:
-        """`other_members` returns member ids by name, and `deliver` hands a message to this host's Postfix."""
+        """Prepare to deliver released mail through this host or another one.
+
+        `other_members` returns member ids by name, and `deliver` hands a message to this host's Postfix.
+        """
         super().__init__(
             "outlines", first_pause=FIRST_OUTLINE_SECONDS, postpone_seconds=OUTLINE_SECONDS, close_seconds=1.0
         )

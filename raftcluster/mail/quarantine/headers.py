@@ -1,4 +1,4 @@
-"""Decodes a held message's header as a mail client would. It comes from the sender, so callers must escape it.
+"""Decodes a held message's header as a mail client would. The sender controls the result, so callers must escape it.
 
 The standard library's `email` module trusts charset labels, and therefore garbles a lot of mail that clients display
 correctly. It also fails to decode a character that is split across two encoded words.
@@ -58,9 +58,9 @@ _SUPERSETS: Final = {
 
 
 def read_headers(message: bytes, *names: str) -> list[tuple[str, str]]:
-    """Return the names and values of the fields in their order, unfolded, with the encoded words of RFC 2047 decoded.
+    """Return the header's fields in order, as (name, value) pairs. Values are unfolded and decoded (RFC 2047).
 
-    If `names` are given, in lower case, only those fields are returned.
+    If `names` are given, only those fields are returned. The names must be lowercase.
     """
     beginning = message[:QUARANTINE_HEADER_BYTES]
     header = _FOLD.sub(b" ", beginning[: header_end(beginning)])
@@ -80,7 +80,7 @@ def header_end(message: bytes) -> int:
 
 
 def _text(value: bytes, body_label: str) -> str:
-    """Decode a field. Raw bytes that are not UTF-8 are assumed to be in the body's character set."""
+    """Decode a field. Raw bytes that are not UTF-8 are read in the body's character set, or else as cp1252."""
     text = _decode_strict(value, "utf_8", _codec(body_label)) if not value.isascii() else value.decode()
     if text is None:
         text = value.decode(_WESTERN, "replace")
@@ -114,7 +114,7 @@ def _decode_strict(data: bytes, *candidates: str | None) -> str | None:
 
 
 def _codec(label: str) -> str | None:
-    """Return Python's codec for the label of a character set, or None if it has none. A language may follow a `*`."""
+    """Return Python's codec for a charset label, or None if there is none. A language suffix after `*` is ignored."""
     name = re.sub(r"[-:.]", "_", label.partition("*")[0].lower()).removeprefix("x_")
     name = _LABELS.get(name) or aliases.get(name, name)
     if name not in _CODECS:

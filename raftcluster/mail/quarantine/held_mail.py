@@ -58,7 +58,7 @@ KEY: Final = b"raftcluster serve --quarantine: no secret"
 HELO: Final = "quarantine.raftcluster.invalid"
 """The HELO name for released mail, by which the mail is recognized if it comes back."""
 _CLIENT: Final = re.compile(r"from (\S+) \((\S+) \[(?:IPv6:)?([0-9A-Fa-f.:]+)\]")
-"""HELO name, host name and address in the `Received:` line that Postfix has added."""
+"""Matches the client's HELO name, host name and address in the `Received:` line that Postfix added."""
 
 
 class HeldMail:

@@ -1,8 +1,9 @@
 """The backlog: the held messages that this host lacks, and what is known about where they are.
 
-A message is *to fetch* until it arrives or the members report that they do not have it. It is *away* if all linked
-members reported that while another member had no link, and *lost* if all members did. A message that was held a moment
-ago is not *due* yet and is not counted, because ordinary traffic must not make a host unready.
+A missing message starts in the group *to fetch*. It becomes *lost* if all members report that they do not have it. It
+becomes *away* if all linked members report that while another member has no link, unless the message dates from before
+this host joined. A message that was held a moment ago is not *due* yet and is not counted, because ordinary traffic
+must not make a host unready.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _BATCH_IDS: Final = 1_000
 
 
 class Count(NamedTuple):
-    """A number of messages, and the id of the oldest, which is empty if there are none."""
+    """A number of messages, and the id of one as an example, normally the oldest. The id is empty if there are none."""
 
     number: int = 0
     example: str = ""

@@ -71,7 +71,10 @@ class Census:
     def __init__(
         self, host: Host, links: MemberLinks, names: Callable[[], Mapping[str, str]], copies: Copies | None
     ) -> None:
-        """`names` returns the name of each member by its id. `copies` is None if this node runs no quarantine."""
+        """Create the census of one node.
+
+        `names` returns the name of each member by its id. `copies` is None if this node runs no quarantine.
+        """
         self._host = host
         self._links = links
         self._names = names
@@ -117,7 +120,10 @@ class Census:
         return {name: answer[0] if answer else "no answer" for name, answer in sorted(states.items())}
 
     def count_only_on(self, node_id: str) -> int:
-        """Count the messages that member `node_id` has and no other reachable member has. Raises `Unavailable`."""
+        """Count the messages that member `node_id` has and no other reachable member has.
+
+        Returns 0 if `node_id` is a peer without a link, or runs no quarantine. Raises `Unavailable`.
+        """
         hosts = [] if self._copies is None else [self._host.id]
         hosts += [peer for peer, link in self._links.links().items() if STREAM in link.hello.get("streams", ())]
         if node_id not in hosts:

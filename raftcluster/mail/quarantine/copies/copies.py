@@ -1,15 +1,15 @@
 """Keeps each host's store in sync with the cluster's records: fetches missing messages and deletes unrecorded ones.
 
 Messages stay out of the Raft log. They travel on a stream of kind `STREAM`, which carries one request: a list of [id,
-size]. The answer consists of the chunks of each message in turn, each message terminated by an empty chunk. For a
+size] items. The answer consists of the chunks of each message in turn, each message terminated by an empty chunk. For a
 message that the member lacks, only the empty chunk is sent. A copy is valid only if it matches the digest in the
 record. A request for one byte of a message asks whether the member has it. The item `_CHECKSUMS` asks for the checksums
-of the member's store, and an item [id, digest] makes the member read its file and answer with the `FileState`. Version
-0.2 answers both with nothing.
+of the member's store, `_LIMIT` asks for its size limit, and an item [id, digest] makes the member read its file and
+answer with the `FileState`. Version 0.2 answers these three with only the empty chunk.
 
-The cost of a round is proportional to the changes since the last one, which `RecordIds` finds. A survey compares all
-records with all files, at startup and then every few minutes. Messages that are still missing are requested again after
-a survey, and when a member connects or is removed.
+A round mostly handles the changes since the last one, which `RecordIds` finds. A survey compares all records with all
+files, at startup and then about every ten minutes, or less often in a large quarantine. Messages that are still missing
+are requested again after a survey, and when a member connects or is removed.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ STREAM: Final = "quarantine"
 
 _CHUNK_BYTES: Final = 256 * core_limits.KIB
 _ROWS: Final = 100
-"""Maximum number of messages per read on the tick thread, and per request."""
+"""Maximum number of messages per read on the tick thread, and per download request."""
 _THROTTLE_SECONDS: Final = 0.002
 """Pause between reads on the tick thread, so that mail checks take priority."""
 _GATHER_SECONDS: Final = 0.1
@@ -85,7 +85,11 @@ OnIds = Callable[[Sequence[str]], None]
 """A callback that receives a batch of message ids."""
 
 FileState = Literal["intact", "damaged", "absent", "unchecked"]
-"""State of a host's copy of a message. Version 0.2 can only report that a file exists, which counts as unchecked."""
+"""State of a host's copy of a message.
+
+`unchecked` means that the file exists but was not verified, because the host runs version 0.2 or was only asked whether
+it has the file.
+"""
 _ANSWERED_STATES: Final[Mapping[bytes, FileState]] = {b"intact": "intact", b"damaged": "damaged", b"absent": "absent"}
 
 

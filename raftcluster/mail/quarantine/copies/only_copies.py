@@ -74,7 +74,10 @@ class OnlyCopies(Background):
         copies.watch(self._unasked.add, self._forget)
 
     def count(self) -> Count:
-        """Count the messages that have been without a copy for too long. Never blocks."""
+        """Count the messages that have been without a copy for too long. Never blocks.
+
+        The count is 0 if this node is the only member.
+        """
         return count(self._uncopied) if self._has_others else Count()
 
     def hand_over(self) -> None:

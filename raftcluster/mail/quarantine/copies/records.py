@@ -70,7 +70,10 @@ class RecordIds:
         self._has_changed = True
 
     def follow(self) -> None:
-        """Pass the records that were added or removed since the last call to `on_change`. Raises `Unavailable`."""
+        """Look for added and removed records, and pass them to `on_change`. Raises `Unavailable`.
+
+        A change that the quick check misses is reported by the next full comparison, which may run in a later call.
+        """
         # A second pass finds what changed during the first one.
         is_complete = self._quick_check() or self._quick_check()
         rest = rest_after(self._comparison_seconds, _COMPARISON_SHARE if is_complete else _URGENT_SHARE)

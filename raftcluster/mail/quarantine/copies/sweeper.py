@@ -1,8 +1,9 @@
 """Deletion of message files that have no record.
 
-A file is deleted immediately if this host saw its record being removed. Any other file without a record is kept for an
-hour: its capture may be retried, or a `restore` may have dropped its record and an administrator may want to save it.
-Nothing is deleted before a quorum confirms that there is no record, or while its capture is in progress.
+A file is deleted immediately if this host saw its record being removed, or finds its discard in the audit trail. Any
+other file without a record is kept for at least an hour: its capture may be retried, or a `restore` may have dropped
+its record and an administrator may want to save it. No file is deleted before a quorum confirms that it has no record,
+or while its capture is in progress.
 """
 
 from __future__ import annotations

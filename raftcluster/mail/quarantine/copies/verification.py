@@ -40,8 +40,8 @@ def with_held_mail(
 ) -> Iterator[str | VerificationReport]:
     """Extend the verification of the tables with a check of the held mail.
 
-    Passes on the `steps` of the table verification, checks the mail in what is left of `seconds`, and yields a combined
-    report.
+    Passes on the `steps` of the table verification. If its report shows any held messages, checks them in what is left
+    of `seconds`, and yields a combined report instead.
     """
     end = time.monotonic() + seconds
     for step in steps:
