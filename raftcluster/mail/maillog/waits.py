@@ -121,7 +121,10 @@ class OpenWaits:
         return wait
 
     def expire(self, now: float) -> Iterator[MailWait]:
-        """Remove and yield the waits that have been idle for too long, and the longest idle beyond `REPORT_WAITS`."""
+        """Remove and yield the waits that have been idle for too long.
+
+        While there are more than `REPORT_WAITS`, the least recently attempted ones are also removed and yielded.
+        """
         while oldest := next(iter(self._by_age), None):
             if now - oldest.last < SILENCE_SECONDS:
                 if len(self._by_age) <= REPORT_WAITS:
