@@ -9,7 +9,7 @@
     desk/         lets a help desk find mail, and let it through
     postfix/      reports what the site's Postfix needs, and which of its settings defeat a feature
 
-In each folder, `extension` attaches the feature to the node, `api` is the application's interface, `remote` defines the
-calls from other processes, and `machine` holds the replicated state. Next to the folders, `extensions` lists all eight,
-and `postconf` reads Postfix's configuration for them.
+In each folder, `extension` attaches the feature to the node. Where a feature needs them, `api` is the application's
+interface, `remote` defines the calls from other processes, and `machine` holds the replicated state. Next to the
+folders, `extensions` lists all eight, and `postconf` reads Postfix's configuration for them.
 """

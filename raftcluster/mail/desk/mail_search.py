@@ -30,7 +30,10 @@ from raftcluster.mail.maillog.waits import envelope_of
 DESK_SEARCHES: Final = 16
 """Maximum number of unfinished searches that a node keeps. A dropped search rereads the logs when it continues."""
 DESK_ENTRIES: Final = 10_000
-"""Maximum number of log entries that a search keeps. The same limit applies to records of mail that has passed."""
+"""Number of matching log entries after which a search stops reading the logs.
+
+It also limits the records of passed mail that a search keeps, except for envelopes that it already knows.
+"""
 DESK_LATE_ROUNDS: Final = 2
 """Number of consecutive timeouts after which a search continues without a member's log."""
 

@@ -24,7 +24,10 @@ from raftcluster.transport.stream import Stream
 
 STREAM: Final = "desk"
 DESK_MEMBER_SECONDS: Final = 1.5
-"""How long to wait for the members' log searches on a LAN. A member that times out is asked again in the next round."""
+"""How long to wait for the members' log searches on a LAN.
+
+A member that times out is asked again, until it has timed out `mail_search.DESK_LATE_ROUNDS` times in a row.
+"""
 
 
 class RecentMail:

@@ -63,7 +63,8 @@ class WaitingMail:
     def rows(self, histories: Mapping[bytes, History], logged_since: float) -> Iterator[tuple[bytes, list[Row]]]:
         """Yield each envelope with the rows of its mails, newest first.
 
-        A mail that passed is included only if it did so within the greylist's retry `window`.
+        A mail that passed is omitted once that pass is older than the greylist's `window`. A mail that was deferred
+        while `privacy` was on is omitted unless it has a waiting record with addresses.
         """
         if not histories:
             return
@@ -119,7 +120,11 @@ class WaitingMail:
         return ""
 
     def let_through(self, author: str, key: str) -> Row:
-        """Mark the triplet with this `key` as known, and allow its sender for a day."""
+        """Allow the sender of the triplet with this `key` for a day, and mark the triplet as known.
+
+        The triplet is not marked if the lists have a `greylist` entry for any client name, because a known triplet
+        would bypass that entry. Raises `Declined` if the mail is no longer waiting or cannot be let through.
+        """
         record, triplet = self._find_waiting(key)
         text = _SEND_AGAIN if is_retry_overdue(record.last / 1000, self._states.now() / 1000) else _ARRIVES
         if not record.passed:

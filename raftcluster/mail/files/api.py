@@ -85,7 +85,10 @@ class SharedFiles:
     def __init__(
         self, config: Config, folder: str | os.PathLike[str] | None, overview: Callable[[], ClusterOverview]
     ) -> None:
-        """Without a `folder`, this node writes no files, but can still change them for the other nodes."""
+        """Create the API for a node that writes the files to `folder`.
+
+        Without a `folder`, this node writes no files, but can still change them for the other nodes.
+        """
         self._config, self._overview = config, overview
         self._folder = Path(folder).absolute() if folder else None
         self._writer = None if self._folder is None else Writer(self._folder)
@@ -122,9 +125,10 @@ class SharedFiles:
     ) -> FileChange:
         """Store the text of a file, unless the file already has that text.
 
-        If this host has Postfix, its `postmap` checks the text first, and lines are rejected if the setting that refers
-        to the file cannot use them. A duplicate entry is stored as a comment. The hosts write the file afterward; use
-        `results` to wait for them.
+        If this host has Postfix, its `postmap` checks the text first. If this node also has a folder for files and
+        `node` is not given, a line is rejected if the Postfix setting that refers to the file cannot use it. A
+        duplicate entry in a `.table` file is stored as a comment. The hosts write the file afterward; use `results` to
+        wait for them.
 
         Args:
             name: The file's name. It ends in `.table`, `.cidr`, `.pcre`, `.regexp` or `.txt`.

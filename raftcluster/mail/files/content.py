@@ -20,7 +20,7 @@ FILE_PACKED_BYTES: Final = config_limits.CONFIG_VALUE_BYTES - 8
 
 PREFIX: Final = "files/"
 PATTERNS: Final = ("cidr", "pcre", "regexp")
-"""Extensions of the files that Postfix reads without an index. Each is also the name of the table type."""
+"""Extensions of pattern files, which Postfix reads without an index. Each is also the name of the table type."""
 _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,99}}\.(?:table|txt|{'|'.join(PATTERNS)})")
 
 

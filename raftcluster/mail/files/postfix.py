@@ -14,7 +14,10 @@ from raftcluster.mail.postconf import find
 
 
 def build(folder: Path, name: str, text: str) -> None:
-    """Write a file to an empty folder, and index or check it by its extension. Raises `Rejected` and `OSError`."""
+    """Write a file to an empty folder, and run `postmap` to index a `.table` file or to check a pattern file.
+
+    Raises `Rejected` if the file is faulty or `postmap` cannot check it, and `OSError` on an I/O error.
+    """
     (folder / name).write_bytes(text.encode())
     kind, source = name.rpartition(".")[2], f"./{name}"
     if kind == "txt":

@@ -56,7 +56,7 @@ def prepare(name: str, content: bytes, *, force: bool = False) -> str:
 
 
 def check_change(name: str, before: str, text: str) -> None:
-    """Raise `Rejected` if replacing `before` with `text` looks like a mistake. `force` skips these checks.
+    """Raise `Rejected` if replacing `before` with `text` looks like a mistake. `put` skips this check with `force`.
 
     A doubtful line that is already stored passes, so that using `force` once does not make it necessary forever.
     """

@@ -166,7 +166,7 @@ class RemoteGreylist(ApiPart):
 
     @property
     def lists(self) -> RemoteLists:
-        """The lists, which specify the mail that is never or always greylisted. See `GreylistLists`."""
+        """The lists that exempt mail from greylisting or enforce a wait. See `GreylistLists`."""
         from raftcluster.mail.greylist.lists import remote as remote_lists
 
         self._client.know(remote_lists.CALLS)

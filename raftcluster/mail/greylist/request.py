@@ -135,7 +135,10 @@ class CheckRequest:
         self.command = HEAD.pack(current.revision, self.key, self._node, flags) + rest
 
     def prefer_allowed(self, allow: Callable[[bytes], bool]) -> None:
-        """Rebuild the command, additionally treating each network for which `allow` returns True as allowed."""
+        """Rebuild the command, additionally treating each network for which `allow` returns True as allowed.
+
+        Does nothing unless `may_be_allowed` is true.
+        """
         if (known := self._allow) is not None:
             self._pack(lambda network: known(network) or allow(network))
 
@@ -157,10 +160,10 @@ class CheckRequest:
         return pool_of(self.mail.client_name, self.client) if is_used else ""
 
     def _aliases(self) -> bytes:
-        """Return the packed aliases of the mail.
+        """Return the packed aliases of the mail, and set `is_access_line`.
 
-        The hashed data includes the alias kind and line feeds, which no address contains, so that an alias cannot
-        accidentally equal a triplet's key.
+        For `ATTEMPT` and `SENDER` aliases, the hashed data includes the kind and line feeds, which no address contains,
+        so that they cannot accidentally equal a triplet's key. Aliases of the other kinds are the keys of records.
         """
         mail = self.mail
         findings = self.findings

@@ -33,18 +33,22 @@ class Verdict:
     seconds_left: int = 0
     """The remaining wait in seconds, rounded up. It is 0 if the mail passes, except when `training` is true."""
     delayed_seconds: int = 0
-    """The seconds since the first attempt if the triplet is passing for the first time, and 0 otherwise."""
+    """The seconds since the first attempt if the reason is `waited`, and 0 otherwise."""
     header: str | None = None
     """A header line that the caller should prepend to the message, or None.
 
-    It is set on the first pass of a triplet, and only for one recipient of an SMTP transaction.
+    It is set if the reason is `waited`, but only for one recipient of an SMTP transaction. It is never set during
+    `training`, or if the setting `header` is empty.
     """
     degraded: bool = False
-    """True if the cluster did not decide, so that the setting `on_unavailable` was applied."""
+    """True if the verdict is a fallback, usually because the cluster did not decide and `on_unavailable` was applied.
+
+    While `replicate` is off, a verdict is degraded only if the node's own table did not decide it.
+    """
     text: str = ""
     """The reply to a deferred client. It is empty when the mail passes."""
     training: bool = False
-    """True if the mail passes only because of the setting `training`.
+    """True if the mail's record calls for a deferral, but the setting `training` lets it pass.
 
     `reason` and `seconds_left` then describe the deferral that the mail would otherwise have received.
     """

@@ -1,9 +1,9 @@
 """The greylist in a worker process: the calls of `remote`, plus checks.
 
-Like `Greylist.check`, a check always returns a verdict. If the node does not decide it, the reason is logged, and the
-last known value of the setting `on_unavailable` applies. If the application has never reached its node, the worker's
-argument of that name applies instead. The node counts such verdicts as soon as it is reachable again. A check with an
-`instance` counts only once, however often it is retried.
+Like `Greylist.check`, a valid check returns a verdict even if the node does not decide it. Authenticated mail then
+passes. For other mail, the reason is logged, and the last known value of the setting `on_unavailable` applies. If the
+application has never reached its node, the worker's argument of that name applies instead. The node counts such
+verdicts as soon as it is reachable again. A check with an `instance` counts only once, however often it is retried.
 """
 
 from __future__ import annotations
@@ -80,9 +80,10 @@ class WorkerGreylist(RemoteGreylist):
         The arguments are the same as for `Greylist.check`.
 
         Returns:
-            The verdict. If the node is down or does not answer in time, or too many calls are pending, the verdict is
-            `degraded`. It then follows the last known value of the setting `on_unavailable`. With `local` the mail
-            passes. If the application has never reached its node, the worker's argument `on_unavailable` decides.
+            The verdict. If the node is down or does not answer in time, or too many calls are pending, authenticated
+            mail passes, and other mail gets a `degraded` verdict. That verdict follows the last known value of the
+            setting `on_unavailable`. With `local` the mail passes. If the application has never reached its node, the
+            worker's argument `on_unavailable` decides.
 
         Raises:
             Rejected: The client is not an IP address, the recipient is empty, an argument has the wrong type, or the

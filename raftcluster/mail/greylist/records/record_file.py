@@ -1,15 +1,19 @@
 """Export files of greylist records: JSON Lines or CSV, with a header, and a trailer that proves the file complete.
 
-    JSON Lines  {"raftcluster-greylist": 1, "node": ..., "time_ms": ..., "network4": 24, "network6": 64}
-                {"key": ..., "network": ..., "sender": ..., "recipient": ..., "first_ms": ..., "last_ms": ...,
-                 "expires_ms": ..., "passed": ..., "counters": [[node, deferred, passed], ...]}, one line per record
-                {"records": their number, "sha256": of all bytes before this line}
-    CSV         raftcluster-greylist,1,node,time_ms,network4,network6
-                a line with the names of the columns; one line per record; end,number,sha256
+In JSON Lines, a file has these lines:
+
+    header       {"raftcluster-greylist": 1, "node": ..., "time_ms": ..., "network4": 24, "network6": 64}
+    each record  {"key": ..., "network": ..., "sender": ..., "recipient": ..., "first_ms": ..., "last_ms": ...,
+                  "expires_ms": ..., "passed": ..., "counters": [[node, deferred, passed], ...]}
+    trailer      {"records": ..., "sha256": ...}
+
+In CSV, the header is `raftcluster-greylist,1,NODE,TIME_MS,NETWORK4,NETWORK6`. It is followed by a line with the names
+of the columns, one line per record, and the trailer `end,RECORDS,SHA256`. In both formats, the trailer gives the number
+of records and the hash of all bytes before it.
 
 Times are in milliseconds of cluster time. Address bytes that are not valid UTF-8 are escaped as by Python's
-`surrogateescape`. With `privacy` on, the network, sender and recipient are empty. In CSV, text that a spreadsheet would
-interpret as a formula is prefixed with an apostrophe.
+`surrogateescape`. For a record that was stored under `privacy`, the network, sender and recipient are empty. In CSV,
+text that a spreadsheet would interpret as a formula is prefixed with an apostrophe.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ def count_deferrals(record: Record) -> int:
 
 
 def ends_with_deferral(record: Record) -> bool:
-    """Return True if the last attempt counted in the record was deferred."""
+    """Return True if the last attempt counted in the record was deferred, and its wait is not marked as ended."""
     if record.passed and any(passes for node, _, passes in record.counters if node != ENDED):
         return False
     ended = sum(passes for node, _, passes in record.counters if node == ENDED)

@@ -19,9 +19,10 @@ from raftcluster.membership.joining.node_record import TWO_HOSTS
 
 
 class FirstSettings(Background):
-    """Background task that creates the first revision as soon as there is a leader, unless one already exists.
+    """Background task that creates the first revision of the settings as soon as there is a leader.
 
-    `facts` is the content of node.json.
+    It does nothing if a revision already exists, if this node is not the founder, or if no option of `init` calls for a
+    setting. `facts` is the content of node.json.
     """
 
     def __init__(self, greylist: Greylist, facts: Mapping[str, Any]) -> None:

@@ -2,7 +2,7 @@
 
 Only checks of these clients carry the flag `CLIENT`, which makes the state machine look up the client. The state
 machine has the final say, so a stale entry is harmless, and is dropped after the check. A client that is missing from
-the cache is greylisted as usual; the table is read again after a second at most.
+the cache is greylisted as usual. Checks trigger the reads of the table, at most once a second.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class AllowedClients:
 
     @property
     def late(self) -> bool:
-        """True if the cache has been stale for so long that it must be refreshed before the next check."""
+        """True if the cache is stale and at least `LATE_SECONDS` old, so it must be refreshed before the next check."""
         return self._is_stale and time.monotonic() >= self._next_read_at + LATE_SECONDS - LOOK_SECONDS
 
     def refresh(self) -> None:

@@ -177,8 +177,9 @@ class Rules:
             return False
         return self._rule_of_lists(mail, _NO_ADDRESS, recipient) != ALLOWED
 
-    # The sieve calls the predicates below on the parts of a mail, and caches most results. Invariant: if all of them
-    # return False for a mail, `rule` returns `SILENT`. A false positive only costs time.
+    # The sieve calls the predicates below on the parts of a mail, and caches most results. It tests `authenticated`,
+    # `spf_pass` and the members' addresses itself. Invariant: if those tests and all predicates are false for a mail,
+    # `rule` returns `SILENT`. A false positive only costs time.
 
     def concerns_client(self, client: str) -> bool:
         """Return True if the client's address may be invalid, or if a list entry matches it."""

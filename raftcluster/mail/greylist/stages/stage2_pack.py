@@ -1,8 +1,8 @@
 """Stage 2: packs each mail of a batch into a command for the state machine, and assigns its request id.
 
 `CheckRequest` defines the encoding. `CheckPacker` in the C extension produces the same bytes at a fraction of the cost,
-for the mails that it understands. It parses IPv4 addresses and most senders itself, and asks `Parts` once about each
-other client, name and recipient.
+for the mails that it understands. It parses IPv4 addresses and most senders itself, and calls `Parts` for everything
+else. It caches the results for clients, names and recipients.
 """
 
 from __future__ import annotations

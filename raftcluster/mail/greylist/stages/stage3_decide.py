@@ -194,7 +194,10 @@ class Decider:
         self._decide_locally(batch, on_decided, errors, has_cluster_failed=True)
 
     def overdue(self, mail: Mail) -> Verdict:
-        """Immediately return the verdict for a check that timed out because the tick thread or the disk hangs."""
+        """Immediately return the degraded verdict for a check that the node cannot decide in time.
+
+        That happens if the tick thread or the disk hangs, or if the lists are not indexed yet.
+        """
         request = self._packer.request(self._settings.known or SettingsRevision(0, {}), mail)
         settings = request.current.settings
         error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)

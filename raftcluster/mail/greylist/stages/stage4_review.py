@@ -1,26 +1,28 @@
 """Stage 4: passes on the outcomes that are final, and re-runs the other mails without delaying the rest of the batch.
 
 A mail is re-run if it was packed under outdated settings, or if DNS reveals something new about it. DNS is queried only
-where it can change the answer:
+in the four cases in which it can change the answer:
 
-===================================  ==========  ====================================================================
-the mail                             lookup      changes
-===================================  ==========  ====================================================================
-is allowed for its sender alone      SPF         fail, softfail: the sender may be forged, so the mail is not exempt
-comes from an unsuspicious name      DNSBL       the client is on a block list: the mail is not exempt
-has passed as a correspondent's      SPF         fail, softfail: it has to wait
-has just been deferred               SPF, DNSBL  pass, on no block list: it is exempt, or is checked again with its
-                                                 pool, or as a correspondent's
-===================================  ==========  ====================================================================
+1. The lists allow the mail only because of its sender. If SPF gives fail or softfail, the sender may be forged, so the
+   mail is not exempt.
+2. The mail is exempt because its client's name is not suspicious. If the client is on a blocklist, the mail is not
+   exempt.
+3. The mail passed because its sender is a correspondent. If SPF gives fail or softfail, it is checked again and has to
+   wait like other mail.
+4. The mail was just deferred, and its findings have `is_spf_open` set. If it passes SPF and the client is on no
+   blocklist, the mail may turn out to be exempt, or may be checked again with its SPF pool or as a correspondent's
+   reply.
 
-The first two are the conditional exemptions of stage 1, for which no command has been submitted yet. The other two are
-checked a second time, and DNS is not queried about the verdict of that *repetition*. If DNS does not answer, nothing
-changes.
+Cases 1 and 2 are the conditional exemptions of stage 1, for which no command has been submitted yet. In cases 3 and 4,
+the second check is called a *repetition*, and DNS is not queried about its verdict. If DNS does not answer in time, the
+verdict stands. A late answer about a first attempt still records the mail's pool, for the sake of its retry.
 
-If the node has the SPF record of the sender's domain cached, stage 1 has already found the pool, and a deferral is
-final. Otherwise stage 1 has set `is_spf_open` in the mail's findings.
+Stage 1 sets `is_spf_open` if the node has not cached the SPF record of the sender's domain. With a cached record, it
+usually determines the pool itself and leaves the flag unset. It still sets the flag for a client that passes SPF if
+there is more to review, for example because blocklists are configured or SPF may exempt the mail. `DnsChecks.findings`
+has the exact rules. The flag is also set whenever a mail is repacked under newer settings.
 
-A mail that is re-run is not screened again, so newer settings do not exempt it.
+A mail that is re-run is not screened again, so newer settings do not exempt it in stage 1.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Stage 5: writes verdicts to the mail log, and hands the answers to the callbacks of `submit` and `submit_many`.
 
-Whichever code gives the final answer logs the verdict, because it may differ from the one that the stages would have
-given: after the deadline, `on_unavailable` determines it. The callers that wait therefore log their verdicts
-themselves. Those callers are `Greylist.check`, `Greylist.check_many` and the policy server.
+After the deadline, `on_unavailable` determines the verdict, so the final answer may differ from the one that the stages
+would have given. The log must show the final answer. The callers that wait for a verdict therefore log it themselves.
+Those callers are `Greylist.check`, `Greylist.check_many` and the policy server.
 """
 
 from __future__ import annotations

@@ -117,7 +117,8 @@ class Verdicts:
     def _has_header(self, settings: Settings, mail: Mail) -> bool:
         """Return True if a first pass gets the X-Greylist header.
 
-        It gets none in training mode, or if another recipient of the same message already got it.
+        It gets none in training mode, if the setting `header` is empty, or if another recipient of the same message
+        already got it.
         """
         if settings.training or not settings.header:
             return False
