@@ -27,7 +27,7 @@ from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 log = logging.getLogger("raftcluster.greylist")
 
 SUCCESSES: Final = 3
-"""Number of consecutive successes needed to stop probing after a failed probe."""
+"""Number of consecutive successes that are counted after a failed probe. One more success then stops the probing."""
 _NO_CHANGE: Final[Value] = ["merge", []]
 """A no-op command that takes the same path through the log as a check. It is rejected on apply, changing no table."""
 

@@ -1,7 +1,8 @@
 """The allow entries that the help desk creates.
 
 They are ordinary sender entries, whose comment lists the networks from which the sender's mail was deferred. Mail from
-those networks passes regardless of SPF. Mail servers may also vary the per-message identifier in the address.
+those networks passes regardless of SPF. If the client is in one of those networks or looks like a mail server, the
+entry also matches addresses that differ from the sender's only in a per-message identifier.
 """
 
 from __future__ import annotations

@@ -114,9 +114,10 @@ class ExpressionSet:
     ) -> None:
         """Compile the expressions, reusing automata from an earlier set where possible.
 
-        An earlier automaton is kept as long as it is at least half full of expressions that are still wanted. The rest
-        are merged with the new expressions. This keeps the cost proportional to the size of a change, and the number of
-        automata small.
+        An earlier automaton is kept as long as it is at least half full of expressions that are still wanted. The
+        wanted expressions of the other automata are recompiled together with the new ones, unless there are no new ones
+        and those automata are few and unchanged. This keeps the cost proportional to the size of a change, and the
+        number of automata small.
 
         Args:
             patterns: The expressions. Membership tests on this collection must be fast.

@@ -74,7 +74,8 @@ def load(
 
     Raises:
         Rejected: An argument is invalid, the file is unreadable or too large, all of its lines are skipped, `about`
-            cannot be inferred, or `sync` would replace entries with an empty file.
+            cannot be inferred, `sync` would replace entries with an empty file, the lists have no capacity left, or
+            another import has changed the file in the meantime.
     """
     path = Path(path)
     name = path.name if name is None else name

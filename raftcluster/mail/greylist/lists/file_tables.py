@@ -5,9 +5,10 @@ parts, and one small command then swaps it in for the previous version. A part i
 a few dozen writes.
 
 Tables
-    files     name -> [version, entries, bytes, author, node, time]
-    uploads   version -> [parts, entries, bytes, time], until it is imported or has been abandoned
-    parts     version + number (8) -> `FilePart`
+    files     name -> [version, number of entries, size in bytes, author, node, time]
+    uploads   version -> [number of parts, number of entries, size in bytes, time of the last part]
+              The row is deleted when the version is imported, or after the upload has been abandoned.
+    parts     version + part number (8 bytes) -> `FilePart`
 """
 
 from __future__ import annotations
@@ -114,7 +115,10 @@ def upload(tables: Tables, time: int, version: str, number: int, part: Value) ->
 
 
 def replace(tables: Tables, time: int, name: str, previous: str, version: str, author: str, node: str) -> None:
-    """Replace a file's `previous` version with an uploaded one. An empty version means that there is no file."""
+    """Replace version `previous` of a file with the uploaded `version`.
+
+    An empty `previous` means that the file is new, and an empty `version` removes the file.
+    """
     check_name(name)
     files = {each.name: each for each in read_files(tables)}
     if (files.pop(name).version if name in files else "") != previous:

@@ -26,7 +26,7 @@ OPTED_OUT: Final = "opted-out"
 NOT_OPTED_IN: Final = "not-opted-in"
 ALLOWED: Final = "allowed"
 LISTED: Final = "listed"
-"""Ruling: the mail is greylisted, even if SPF or a built-in exemption would let it pass."""
+"""Ruling: the mail is greylisted, even if SPF or a built-in exemption other than authentication would let it pass."""
 SILENT: Final = ""
 """Ruling: no entry applies."""
 
@@ -51,7 +51,7 @@ class Ruling(NamedTuple):
     With `SILENT` it is greylisted unless another reason exempts it.
     """
     entry: ListEntry | None
-    """The entry that decided."""
+    """The entry that decided, or None with `SILENT` and `NOT_OPTED_IN`."""
 
 
 _NO_RULING: Final = Ruling(SILENT, None)

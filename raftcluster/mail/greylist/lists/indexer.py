@@ -58,7 +58,7 @@ The age is measured when the node learns of the change.
 OUTDATED_WAIT_SECONDS: Final = 1.0
 """How long checks wait for an outdated index to be replaced. Short enough to leave time for their decision."""
 THREAD_SHARE: Final = 0.25
-"""Fraction of the time that the indexer's thread may work during a series of changes."""
+"""Fraction of the time that the indexer's thread works during a series of changes, unless its pause is capped."""
 LONGEST_REST_SECONDS: Final = 1.0
 
 NOT_READY: Final = ListIndex((), 0)
@@ -141,7 +141,7 @@ class ListIndexer(Background):
     # ---- For checks
 
     def index(self) -> ListIndex:
-        """Return the index for a check, or `NOT_READY`. Blocks only briefly, and only after a change or an expiry."""
+        """Return the index for a check, or `NOT_READY`. Blocks only briefly, and only if a refresh is `due`."""
         if self.speak and self.due:
             self.refresh()
             if self._is_outdated() and self._handover is None and self.due:  # More changes arrived meanwhile.

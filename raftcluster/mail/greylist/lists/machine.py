@@ -1,10 +1,13 @@
 """The replicated state machine for the greylist's lists.
 
 Tables
-    entries   list (opt, rule) + / + kind + / + pattern -> [effect, comment, author, node, added, expires or None]
-    changes   revision (8) -> `ListChange` without its revision; the newest `limits.HISTORY_REVISIONS`
-    state     "revision" -> the number of changes; "entries" -> the number of entries, including expired ones
-    and those of `file_tables`
+    entries   "LIST/KIND/PATTERN" -> [effect, comment, author, node, time added, expiry time or None]
+              LIST is `opt` or `rule`.
+    changes   revision (8 bytes) -> `ListChange` without its revision
+              Only the newest `limits.HISTORY_REVISIONS` changes are kept.
+    state     "revision" -> the number of changes
+              "entries" -> the number of rows in `entries`, including expired ones
+    The tables for imported files are described in `file_tables`.
 
 Commands, each applied atomically
     ["add", [[effect, kind, pattern, comment, lifetime in ms or None], ...], author, node, reason, replace] -> revision

@@ -15,9 +15,10 @@ recipient-domain   ``example.org``               this domain and all below it
 version. ``user@`` matches a sender or recipient at any domain. ``/.../`` is a regular expression for a client name,
 sender or recipient. A client without a verified name has the name ``unknown``.
 
-With the effect *allow*, mail is never greylisted. With *greylist* it always is, even if something else would exempt it.
-There are two more effects for recipients. With *opt-out*, their mail is not greylisted. With *opt-in* it is, even if
-the domain has opted out or the setting `recipients` requires an opt-in.
+The effect *allow* exempts mail, though mail that is allowed only for its sender may have to wait if it fails SPF (see
+`stages.stage4_review`). The effect *greylist* enforces a wait even if something else would exempt the mail, unless the
+client has authenticated. There are two more effects for recipients. With *opt-out*, their mail is not greylisted. With
+*opt-in* the other rules decide, even if the domain has opted out or the setting `recipients` requires an opt-in.
 
 Opt-in and opt-out are evaluated first, and the most specific entry for the recipient decides. Next, the most specific
 entry is chosen for each of client, client name, sender and recipient; among these, greylist takes precedence over

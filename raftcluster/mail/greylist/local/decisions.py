@@ -2,10 +2,10 @@
 
 They are used while the cluster does not answer (`on_unavailable = local`), or always (`replicate = off`).
 
-The rules are the same as in the cluster. A triplet's record is the node's local one, joined with the cluster's as far
-as the node has applied it (`records`). The time comes from `clock`, which also works on a node that started without a
-quorum. A decision is returned once it is on this node's disk, and many decisions share one write. A repeated check in
-the same SMTP transaction gets the same answer.
+The rules are the same as in the cluster, except that `training` does not extend the retry window. A triplet's record is
+the node's local one, joined with the cluster's as far as the node has applied it (`records`). The time comes from
+`clock`, which also works on a node that started without a quorum. A decision is returned once it is on this node's
+disk, and many decisions share one write. A repeated check in the same SMTP transaction gets the same answer.
 
 When the cluster is available again, the local records are merged into its tables in commands of bounded size
 (`machine.record_merge`), and then deleted locally. Records that a check is waiting for go first, and clients and
@@ -51,7 +51,10 @@ from raftcluster.mail.greylist.request import CheckRequest
 log = logging.getLogger("raftcluster.greylist")
 
 KEPT_MAX: Final = 1_000_000
-"""Maximum number of local records, about 500 MB. Further new triplets are deferred and not stored."""
+"""Maximum number of local records, about 500 MB. Further new triplets are deferred and not stored.
+
+The same limit applies separately to local aliases.
+"""
 GROUP: Final = 256
 """Group commit size: batches of checks are added to one disk write until they total this many checks."""
 WAITING_MAX: Final = 10_000
@@ -63,9 +66,9 @@ WANTED_SECONDS: Final = 0.05
 BATCH_BYTES: Final = 96 * limits.KIB
 """Target size of a merge command. No further row is added once the total size reaches it."""
 CLEAN_ROWS: Final = 64
-"""Number of rows per second that the idle thread checks for expiry.
+"""Number of rows per table and second that the idle thread checks for expiry while `replicate` is off.
 
-While it is deciding checks, it instead checks two rows for each record that it adds.
+While the thread is deciding checks, it instead checks two rows per table for each record that it adds.
 """
 REPEATED_MAX: Final = 10_000
 """Number of recent outcomes cached, so that a repeated check in an SMTP transaction gets the same answer."""
@@ -84,7 +87,11 @@ OnDecided = Callable[[Sequence[LocalOutcome] | SettingsRevision], None]
 If the checks were built under outdated settings, it receives the current settings instead.
 """
 OnMerged = Callable[[RaftclusterError | None], None]
-"""Callback that receives None once the cluster has the triplet's record, or else an error. Must not block."""
+"""Callback that receives None when a check can go ahead, or the error that prevented the merge. Must not block.
+
+None usually means that the cluster has the triplet's record. It is also passed if `replicate` was turned off, if the
+cluster rejected the record, or if the keys of the local table cannot be read.
+"""
 _Changes = Mapping[LocalTable[Any], Mapping[bytes, LocalRecord | ClientRecord | LocalAlias]]
 """New values, by table and key."""
 

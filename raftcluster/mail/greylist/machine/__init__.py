@@ -3,7 +3,8 @@
 Start with `rules`, then read `machine`. `settings` explains how to add a setting. Invariants:
 
 1. The first check of a triplet reads one row of `records`, and follows its `aliases`.
-2. Every record, client and alias is in the expiry index exactly once. Its row may remain after it has expired, but that
-   is not visible in any result.
-3. With `privacy` on, no table contains an address or a network.
+2. Every record, client and alias is in the expiry index exactly once. Its row may remain after it has expired. Checks
+   and listings then ignore the row, but the row counts still include it.
+3. While `privacy` is on, no address or network is added to any table. Turning it on does not erase those that are
+   already stored.
 """

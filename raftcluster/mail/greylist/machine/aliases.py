@@ -1,6 +1,6 @@
 """Aliases: secondary keys through which a check finds the records of related triplets.
 
-    aliases   alias (16) -> key of a record (16)
+    aliases   alias (16 bytes) -> key of a record (16 bytes)
     state     "aliases" -> number of aliases
 
 The node derives the aliases of a check (`request`); the state machine only follows them. An alias holds no addresses or

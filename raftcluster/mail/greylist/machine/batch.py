@@ -1,8 +1,8 @@
 """Fast path that applies many checks in one call to the C extension.
 
 The rows and results are the same as with `GreylistMachine.apply`. The batch stops at any rare case and leaves it to
-`apply`: a malformed check or row, a different settings revision, a forgotten triplet, a change to the allowed clients,
-or an expired record during training.
+`apply`. Examples are a malformed check or row, an unusual flag, a different settings revision, a forgotten triplet, a
+change to the allowed clients, and an expired record during training.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _TABLES: Final = (record.RECORDS, aliases.ALIASES, clients.CLIENTS, tombstones.F
 
 
 class DirectTables(Protocol):
-    """The applier's tables, as far as the C extension needs them: with direct access to their layers."""
+    """The interface through which the C extension directly accesses the layers of the applier's tables."""
 
     def direct(self, table: str) -> DirectTable:
         """Return direct access to a table for the rest of the log entry. Writes are not validated or rolled back."""

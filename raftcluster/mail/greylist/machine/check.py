@@ -2,10 +2,23 @@
 
     Mail  ->  CheckRequest.command  ->  GreylistMachine.apply  ->  CheckOutcome  ->  Verdict
 
-    command   settings revision (8), triplet key (16), node (8), flags (1), then the packed triplet;
-              under `privacy` (flag `HASHED`) the key of the client's network instead;
-              with the flag `ALIASED` then the aliases, and their length (1)
-    outcome   pass (1), passed before (1), first seen (8), milliseconds left (8), milliseconds delayed (8)
+A command has these fields, in order:
+
+    8 bytes    the revision of the settings
+    16 bytes   the triplet's key
+    8 bytes    the label of the node that submits the check
+    1 byte     the flags
+    variable   the packed triplet, or with the flag `HASHED` (under `privacy`) the 16-byte key of the client's network
+    variable   the packed aliases, only with the flag `ALIASED`
+    1 byte     the length of the aliases in bytes, only with the flag `ALIASED`
+
+An outcome has the fields of `CheckOutcome`:
+
+    1 byte     the decision code: `DEFERRED`, `PASSED`, `SERVED`, `KNOWN_SENDER` or `ANSWER`
+    1 byte     1 if the mail was already entitled to pass, and otherwise 0
+    8 bytes    the cluster time of the first attempt, in milliseconds
+    8 bytes    the remaining wait, in milliseconds
+    8 bytes    the milliseconds since the first attempt, if this check ends the wait
 
 Both are big-endian and packed by hand, because every node reads and writes them once per check.
 """
@@ -100,13 +113,16 @@ class CheckOutcome(NamedTuple):
     passes: int
     """The decision: `DEFERRED`, `PASSED`, `SERVED`, `KNOWN_SENDER` or `ANSWER`."""
     before: bool
-    """Whether the triplet had passed before."""
+    """Whether the mail was already entitled to pass, because its triplet had passed or an alias lets it pass.
+
+    It is also True with `SERVED`.
+    """
     first: int
     """The cluster time of the first attempt. It is 0 with `SERVED` and `ANSWER`."""
     left: int
     """The remaining wait."""
     delayed: int
-    """The time since the first attempt, if the triplet is passing for the first time."""
+    """The time since the first attempt if this check ends the triplet's wait, and otherwise 0."""
 
     @classmethod
     def unpack(cls, result: bytes) -> CheckOutcome:

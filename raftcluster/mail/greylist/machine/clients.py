@@ -1,13 +1,13 @@
 """Client auto-allow: a network skips the wait once enough of its triplets have passed after waiting.
 
 Tables
-    clients   key of the network (16) -> `ClientRecord`
-    allowed   sequence (8) -> key of the network, in the order in which they were allowed;
-              each node resumes reading where it left off
+    clients   key of the network (16 bytes) -> `ClientRecord`
+    allowed   sequence number (8 bytes) -> key of the network
+              The networks are numbered as they are allowed, so each node can resume reading where it left off.
 
-When a triplet passes for the first time, the same `apply` counts the pass for its client, at most once an hour. A check
-looks up its client only if it has the `CLIENT` flag, so checking an unknown client reads nothing here. A row expires
-one `life` after it was last written; its key is in the expiry index, like a triplet's.
+When a triplet passes for the first time, the same `apply` counts the pass for its client, at most once an hour. Apart
+from that, a check looks up its client only if it has the `CLIENT` flag, so deferring an unknown client reads nothing
+here. A row expires one `life` after it was last written; its key is in the expiry index, like a triplet's.
 """
 
 from __future__ import annotations

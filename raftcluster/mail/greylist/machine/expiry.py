@@ -1,12 +1,13 @@
 """The expiry index, which schedules when each record, client and alias is next checked for expiry.
 
-    expiry    minute (4, big endian) + sequence (8) -> up to 64 keys, of records, clients or aliases
-    state     "sequence" -> next sequence, number of keys in the index; "cursor" -> the key in `expiry` to resume from
+    expiry    minute (4 bytes, big-endian) + sequence number (8 bytes) -> up to 64 keys of records, clients or aliases
+    state     "sequence" -> the next sequence number, and the number of keys in the index
+              "cursor" -> the key in `expiry` from which processing resumes
 
 Every key is in the index exactly once. Index rows are written once per log entry and due minute, because a random write
 per record would cost as much as the record itself. Renewing a record does not touch the index: when its key falls due,
 the record is either deleted or rescheduled for its new expiry time. An expired record therefore lingers for a while,
-and `rules.decide` ignores it. `pace` determines how many keys each log entry processes.
+and `rules.decide` ignores it. Once its feature is enabled, `pace` determines how many keys each log entry processes.
 """
 
 from __future__ import annotations

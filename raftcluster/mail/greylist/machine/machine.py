@@ -1,29 +1,39 @@
 """The greylist's replicated state machine.
 
 Tables
-    records   triplet key (16) -> `record.Record`
-    expiry    see `expiry`
-    clients, allowed   see `clients`
-    aliases   see `aliases`
-    forgotten see `tombstones`
-    acts      the `trail` of removals and imports by administrators: see `RecordsAct`
-    settings  "current" -> [revision, changes from the defaults]; revision (8) -> what changed, by whom, why and where
-    state     "total" + node -> deferred, passed, passed for the first time, passed because the client is allowed;
-              counters and cursors of the other tables
+    records    triplet key (16 bytes) -> `record.Record`
+    expiry     see `expiry`
+    clients    see `clients`
+    allowed    see `clients`
+    aliases    see `aliases`
+    forgotten  see `tombstones`
+    acts       the audit `trail` of removals and imports by administrators, see `RecordsAct`
+    settings   "current" -> [revision, changes from the defaults]
+               revision (8 bytes) -> [revision, changes, author, reason, time, node]
+    state      "total" + node label -> the node's four check counters, see `read_totals`
+               The other rows hold the counters and cursors of the other tables.
 
 Commands
-    bytes: a check, see `check`                                             -> bytes, see `check.CheckOutcome`
-        -> ["settings", revision, changes] if the check was built for a different settings revision;
-           nothing was done, and the node resubmits it under the returned settings
-    ["settings", changes, author, reason, expected revision or None, node]  -> revision
-    ["configure", the same]: the same, and `lab` may change at any time; needs the feature `ANY_DELAY`  -> revision
-    ["forget", selection, author, node, reason]                             -> [tombstone's key, whether it is finished]
-    ["sweep"]: continue forgetting, for a few milliseconds                  -> None
-    ["merge", [[key, began, record], ...]]: see `record_merge`              -> [joined, expired, forgotten]
-    ["clients", [[key, client], ...]]: the same for clients                 -> [joined, expired, forgotten]
-    ["aliases", [[alias, key], ...]]: aliases of records that a node merged -> None
-    ["import", [[key, 0, record], ...], None or [detail, author, node, reason]]: the same as "merge";
-        only the first batch of a file carries the reason
+    bytes -> bytes
+        Decide a check. See `check` for both encodings. If the check was built for a different settings revision,
+        nothing is done, and the result is ["settings", revision, changes]. The node then resubmits the check under
+        those settings.
+    ["settings", changes, author, reason, expected revision or None, node] -> revision
+        Change the settings.
+    ["configure", changes, author, reason, expected revision or None, node] -> revision
+        Like "settings", but `lab` may change at any time. Needs the feature `ANY_DELAY`.
+    ["forget", selection, author, node, reason] -> [the tombstone's key, whether forgetting is finished]
+        Forget the selected records, or start to.
+    ["sweep"] -> None
+        Continue forgetting for a few milliseconds.
+    ["merge", [[key, began, record], ...]] -> [joined, expired, forgotten]
+        Merge copies of records, and count them by result. See `record_merge`.
+    ["clients", [[key, client], ...]] -> [joined, expired, forgotten]
+        Like "merge", but for client records.
+    ["aliases", [[alias, key], ...]] -> None
+        Store the aliases of records that a node has merged.
+    ["import", [[key, 0, record], ...], None or [detail, author, node, reason]] -> [joined, expired, forgotten]
+        Like "merge", but the last item, if given, is added to the audit trail. Only a file's first batch has one.
 
 Between `apply` and `tick`, the machine caches what the checks of one log entry share: settings, new keys and counts.
 Nothing is cached for longer, because a snapshot may replace the tables between two entries.
@@ -311,7 +321,10 @@ class GreylistMachine(GatedMachine):
         time: int,
         current: SettingsRevision,
     ) -> bytes:
-        """Check a triplet that has aliases. Its record inherits the most favorable state of the related records."""
+        """Decide a check that has aliases or the flag `ACCESS_LINE`.
+
+        The triplet's record inherits the most favorable state of the related records.
+        """
         _, _, expires, passed, _ = (0, 0, 0, False, 0) if old is None else HEAD.unpack_from(old)
         is_known = passed and time < expires
         kind = b""

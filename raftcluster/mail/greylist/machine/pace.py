@@ -1,11 +1,15 @@
 """Rate limiting for expiry and the sweep of `forget`, which leaves most of the disk's capacity to checks.
 
-    state     "expired-at", "swept-at" -> the time of the last step that left some of that work undone
+    state     "expired-at" -> the time of the last expiry step, if it left work undone
+              "swept-at" -> the time of the last sweep step, if it left work undone
 
-Both are spread evenly over cluster time. Expiry processes `KEYS_PER_SECOND` keys, or the whole index once a day if that
-is faster. This keeps up with any rate of new triplets and any `window`, because the backlog is itself part of the
-index. A log entry does the work for the time since the last step, capped at `LONGEST_STEP_MS` so that an idle period
-does not cause a burst. If mail produces too few entries for that rate, `idle_expiry` adds some.
+Log entries advance both tasks in steps that are at least `SHORTEST_STEP_MS` of cluster time apart. A sweep step scans a
+fixed number of rows.
+
+Expiry processes `KEYS_PER_SECOND` keys per second, or the whole index once a day if that is faster. This keeps up with
+any rate of new triplets and any `window`, because the backlog is itself part of the index. An expiry step does the work
+for the time since the last step, capped at `LONGEST_STEP_MS` so that an idle period does not cause a burst. If mail
+produces too few entries for that rate, `idle_expiry` adds some.
 """
 
 from __future__ import annotations
@@ -54,7 +58,7 @@ def since_last_step(tables: ReadTables, key: bytes, time: int) -> int:
 def _note_step(tables: Tables, key: bytes, time: int, *, is_finished: bool) -> None:
     """Record the time of a step that left work undone, or delete that row once the work is finished.
 
-    Work that finishes in one step, as at a small site, therefore writes nothing.
+    Work that finishes in one step, as at a small site, therefore never writes the row.
     """
     if not is_finished:
         tables.put(STATE, key, NUMBER.pack(time))

@@ -1,8 +1,14 @@
 """The record of a triplet, and the merge (`join`) of two copies of it.
 
-A row (big-endian) consists of first, last, expires (8 bytes each), passed (1), n (1), n times a node label (8) with its
-two counters (4 each), and the packed triplet, which is absent under `privacy`. It is packed by hand because every node
-reads and writes one row per check, and msgpack takes eight times as long.
+A row is big-endian, and has these fields of `Record`, in order:
+
+    8 bytes each    `first`, `last` and `expires`
+    1 byte          `passed`
+    1 byte          the number of nodes in `counters`
+    16 bytes each   for each node, its label (8 bytes) and its counts of deferrals and passes (4 bytes each)
+    variable        the packed triplet, which is absent under `privacy`
+
+A row is packed by hand because every node reads and writes one per check, and msgpack takes eight times as long.
 
 `join` is commutative, associative and idempotent, so copies may be merged in any order and repeatedly.
 """

@@ -6,7 +6,7 @@ triplet:
 =================================  ===============================  ==========================================
 seen                               normal form                      why
 =================================  ===============================  ==========================================
-``User@Example.ORG.``              ``user@example.org``             domains ignore case, and mailboxes in practice
+``User@Example.ORG.``              ``user@example.org``             case is ignored, in practice even by mailboxes
 ``<>``                             (empty)                          the null sender
 ``prvs=1234abcdef=user@d``         ``user@d``                       BATV tag, changes daily
                                                                     (also ``msprvs1=``, ``btv1==``)
@@ -14,7 +14,7 @@ seen                               normal form                      why
 ``SRS1=hash=fwd1==h=d=dom=user@``  ``srs:fwd1=dom=user@``           SRS, forwarded twice
 ``list+user=dom@d``                ``list@d``                       VERP and sub-addresses
 ``bounce-4711-user@d``             ``bounce-#-user@d``              VERP with a message number
-``4711@d``                         ``4711@d``                       a mailbox with this name, no VERP
+``4711@d``                         ``4711@d``                       an all-digit name is a mailbox, not VERP
 =================================  ===============================  ==========================================
 
 Addresses are bytes, and only ASCII letters are case-folded, so that every node and every Python version computes the

@@ -1,7 +1,8 @@
 """Selection of records by client, sender, recipient or their domains, or of a single record by its key.
 
-A selection uses the same kinds and patterns as list entries, except for client names, which records do not store. A
-record must match all of the patterns. In commands and rows, a selection is a mapping from kind to normalized pattern.
+A selection uses the kinds and patterns of list entries, with two exceptions: client names, which records do not store,
+and wide patterns such as regular expressions. A record must match all of the patterns. In commands and rows, a
+selection is a mapping from kind to normalized pattern.
 """
 
 from __future__ import annotations

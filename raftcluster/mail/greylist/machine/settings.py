@@ -220,6 +220,9 @@ class Settings:
     The mail must come from the same client, and go to the same recipient domain. With `address`, it must also have the
     same sender address, apart from any identifier that changes with each message. With `domain`, any sender in the same
     domain passes. With `none`, every other triplet has to wait.
+
+    The setting does not apply to the null sender. It applies to a client whose name is generic or `unknown` only if the
+    client is in the sender's SPF pool.
     """
     correspondents: bool = True
     """If true, the greylist learns the addresses that local users write to, and their replies skip the wait."""
@@ -234,8 +237,8 @@ class Settings:
     privacy: bool = False
     """If true, triplets are stored only as hashes.
 
-    You then cannot list their addresses, but `greylist explain` still works for addresses that you give it. The mail
-    log still has the addresses.
+    You then cannot list their addresses, but `greylist explain` still works for addresses that you give it. Turning the
+    setting on does not erase the addresses in existing records. The mail log still has the addresses.
     """
     lab: bool = False
     """If true, `delay` may be shorter than a minute.
@@ -245,16 +248,18 @@ class Settings:
     spf: Literal["pool", "exempt", "off"] = "pool"
     """How the node uses SPF lookups.
 
-    With `pool`, all hosts in a domain's SPF record share one wait, and the hosts of large providers are exempt. With
-    `exempt`, every host that passes SPF is exempt, even if its domain sends spam. With either value, a sender on your
-    allowlist is greylisted if its mail fails SPF. With `off`, the node does not look up SPF.
+    With `pool`, the mail servers in a domain's SPF record share one wait if `pools` is on, and the hosts of large
+    providers are exempt. With `exempt`, every mail server in the record is exempt, even if its domain sends spam. A
+    host that passes SPF but looks like a bot, for example because it has a residential name, does not count as a mail
+    server. With either value, a sender on your allowlist is greylisted if its mail fails SPF. With `off`, the node does
+    not look up SPF.
     """
     clients: Literal["all", "suspicious"] = "all"
     """Which clients are greylisted.
 
     With `all`, every client is greylisted. With `suspicious`, a client is greylisted only if it has no
     forward-confirmed reverse DNS, has a generic name (as residential addresses and many cloud hosts do), or is listed
-    in one of the `dnsbl` zones.
+    in one of the `dnsbl` zones. A `greylist` entry in the lists enforces a wait with either value.
     """
     dnsbl: Annotated[str, _check_zones] = ""
     """The DNS blocklist zones to query, separated by commas.
@@ -274,8 +279,8 @@ class Settings:
     access_line_delay: SecondsOrZero = 25 * MINUTE
     """How long a new triplet must wait, in seconds, if its client has a dynamic or residential name (`dsl`, `dynamic`).
 
-    The wait is at most half of `window`, but is never shorter than `delay`. The value 0 turns the longer wait off, and
-    so does a `delay` below a minute.
+    A name that also suggests a server (`static`, `mail`) gets the normal `delay`. The wait is at most half of `window`,
+    but is never shorter than `delay`. The value 0 turns the longer wait off, and so does a `delay` below a minute.
     """
 
     def __post_init__(self) -> None:
@@ -327,8 +332,8 @@ class Settings:
     def without_cluster(self) -> Literal["pass", "defer"]:
         """Return the fallback action for a mail that is not decided in time.
 
-        With `on_unavailable = local` the mail passes, as it does by Postfix's own default when the policy server does
-        not answer.
+        During `training` the mail passes. It also passes with `on_unavailable = local`, as it does by Postfix's own
+        default when the policy server does not answer.
         """
         return "pass" if self.training or self.on_unavailable == "local" else self.on_unavailable
 

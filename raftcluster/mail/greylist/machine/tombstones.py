@@ -1,8 +1,8 @@
 """Forgetting records, and the tombstones that keep them from coming back.
 
-    forgotten  kind (1) + hash (16) -> `GreylistTombstone`
-    state      "forgotten" -> numbers of tombstones for triplets and for patterns;
-               "sweep" -> keys of the tombstones whose sweep is unfinished, in order
+    forgotten  kind (1 byte) + hash (16 bytes) -> `GreylistTombstone`
+    state      "forgotten" -> the number of tombstones for triplets, and the number for patterns
+               "sweep" -> the keys of the tombstones whose sweep is unfinished, in order
 
 A single triplet is forgotten immediately. Patterns require a sweep over all records: log entries advance it (see
 `pace`), and the caller of `forget` speeds it up with `sweep` commands.

@@ -1,8 +1,9 @@
 """The extended retry window that lets the greylist learn during `training`.
 
 In training no mail is deferred, so senders do not retry, and a sender's next mail has to serve as its retry. That mail
-may arrive long after the normal window, so a first attempt stays valid for a week while training lasts. The stored
-expiry does not change, so a triplet that was seen only once gains nothing from this after training ends.
+may arrive long after the normal window, so while training lasts, a first attempt stays valid for eight days, or for
+`life` if that is shorter. The stored expiry does not change, so a triplet that was seen only once gains nothing from
+this after training ends. Decisions from a node's local table use the normal window.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ from raftcluster.mail.greylist.records.record_file import Format, exported, load
 LOOK_ROWS: Final = 250
 """Number of rows that one read compares with a selection. Such a read delays checks by about a millisecond."""
 HINTED_ROWS: Final = 2_000
-"""Number of rows that one read scans if there is no selection, or if the selection has a prefilter (`hint`)."""
+"""Maximum number of rows that one read scans if there is no selection, or the selection has a prefilter (`hint`)."""
 PAGE_BYTES: Final = 1 * limits.MIB
 """Target size of a page. No further record is added once the packed records reach it."""
 MAIL_SECONDS: Final = 1.0
@@ -176,7 +176,8 @@ class Records:
             A dictionary with the number of records that were `forgotten`, and the selection as a string (`named`).
 
         Raises:
-            Rejected: No pattern is given, a pattern is invalid, or too many selections were forgotten recently.
+            Rejected: No pattern is given, a pattern is invalid, too many selections were forgotten recently, or the
+                setting `privacy` is on and the patterns do not select a single triplet.
             InProgress: The work did not finish within the deadline. It continues in the background.
             Unavailable: The cluster could not be reached.
             OutcomeUnknown: The command was sent, and may or may not take effect.
