@@ -1,4 +1,5 @@
 """The `raftcluster` command-line interface.
 
-The entry point is `main`, which lists the commands. `common` defines their shared options, and `output` prints results.
+The entry point is `main`, and `command_table` lists the commands. `common` defines their shared options and clients,
+and `output` prints results.
 """

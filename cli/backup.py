@@ -28,6 +28,7 @@ from raftcluster.cli.common import (
     control,
     data_directory,
     fail,
+    full_control,
     progress,
     reason_option,
     terminal_progress,
@@ -76,14 +77,14 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     messages, the backup is written without it, and the exit code is 19.
     """
     if str(file) != "-":
-        found = control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
+        found = full_control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
         output.result(found, _show_summary)
         _warn_about_omitted_mail(found)
         return
     if output.is_json() or sys.stdout.isatty():
         raise click.UsageError("a backup cannot be written to a terminal, or to standard output with --json")
     try:
-        for piece in control().stream("backup", local=local, with_mail=with_mail):
+        for piece in full_control().stream("backup", local=local, with_mail=with_mail):
             output.raw(piece)
     except raftcluster.OutcomeUnknown as error:
         raise raftcluster.Unavailable(
@@ -100,7 +101,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
 def _warn_about_held_mail(remedy: str) -> None:
     """Warn that the backup omits held mail, if the node holds any. `remedy` is the command that would include it."""
     with suppress(raftcluster.RaftclusterError):  # A cluster without mail has no quarantine.
-        if count := control().quarantine.usage()["messages"]:
+        if count := full_control().quarantine.usage()["messages"]:
             progress(_without_mail(count, remedy))
 
 

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
-from raftcluster.assembly.client import Client
 from raftcluster.cli import output
 from raftcluster.errors import SAME_ID, RaftclusterError, Rejected
 from raftcluster.internal.arguments import (
@@ -34,6 +33,11 @@ from raftcluster.internal.limits import KIB
 from raftcluster.internal.system.variables import read_variable
 from raftcluster.internal.throttling.progress import occasionally
 
+if TYPE_CHECKING:
+    from raftcluster.assembly.client import Client
+    from raftcluster.server.admin import ClusterClient
+    from raftcluster.server.core_client import CoreClient
+
 TYPED_BYTES: Final = 64 * KIB
 """Maximum size of a password, or of a token including any comments before it."""
 
@@ -42,6 +46,7 @@ DIRECTORY = "/var/lib/raftcluster"
 ERROR_KEYS: Final = "raftcluster.error-keys"
 """The key in click's `meta` for extra fields that a command wants to add to its JSON error output."""
 F = TypeVar("F", bound=Callable[..., Any])
+C = TypeVar("C", bound="ClusterClient")
 
 
 def data_directory() -> Path:
@@ -49,10 +54,41 @@ def data_directory() -> Path:
     return Path(click.get_current_context().obj)
 
 
-def control(timeout: float | None = None) -> Client:
-    """Return a client for the node in the data directory. It does not connect until the first call."""
+# ---- clients
+#
+# Each client extends the previous one and takes longer to import, so a command uses the first that has its calls.
+
+
+def control(timeout: float | None = None) -> ClusterClient:
+    """Return a client that manages the cluster: its status, members, certificates and teardown.
+
+    Like the other clients, it talks to the node in the data directory, and does not connect until the first call.
+    """
+    from raftcluster.server.admin import ClusterClient
+
+    return _client(ClusterClient, timeout)
+
+
+def core_control() -> CoreClient:
+    """Return a client that also has the configuration, leases, notifications and web tokens."""
+    from raftcluster.server.core_client import CoreClient
+
+    return _client(CoreClient, None)
+
+
+def full_control(timeout: float | None = None) -> Client:
+    """Return a client that has all calls, including those for mail and for writing a backup."""
+    from raftcluster.assembly.client import Client
+
+    return _client(Client, timeout)
+
+
+def _client(kind: type[C], timeout: float | None) -> C:
     path = data_directory() / "control.sock"
-    return Client(path) if timeout is None else Client(path, timeout=timeout)
+    return kind(path) if timeout is None else kind(path, timeout=timeout)
+
+
+# ---- commands and their errors
 
 
 def _store_json(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:

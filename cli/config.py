@@ -19,8 +19,9 @@ from raftcluster.cli.common import (
     Commands,
     Time,
     author,
-    control,
+    core_control,
     data_directory,
+    full_control,
     if_needed_option,
     progress,
     reason_option,
@@ -67,7 +68,7 @@ class Moment(Time):
 
 def to_revision(moment: float) -> int:
     """Convert a `Moment` to the revision that was current at that point."""
-    return moment if isinstance(moment, int) else control().config.revision_at(moment)
+    return moment if isinstance(moment, int) else core_control().config.revision_at(moment)
 
 
 def _text(entry: Mapping[str, Any] | None) -> str:
@@ -105,9 +106,11 @@ def get(key: str, node: str | None, cluster: bool, raw: bool) -> None:
     """
     found: Mapping[str, Any] | None
     if key.startswith("local/"):
-        found = {"key": key, "value": control().config.get(key)} if key in control().config.keys(key) else None
+        found = (
+            {"key": key, "value": core_control().config.get(key)} if key in core_control().config.keys(key) else None
+        )
     else:
-        found = control().config.entry(key) if cluster else control().config.effective(key, node)
+        found = core_control().config.entry(key) if cluster else core_control().config.effective(key, node)
     if found is None:
         raise RaftclusterError(f"{key} is not set", subject=key)
     value = _display_value(found["value"], key)
@@ -158,14 +161,14 @@ def set_(
     if not text and value is not None:
         parsed = _to_registered_type(key, value, parsed)
     try:
-        if if_needed and raftcluster.has_value(control(), key, parsed, node, is_local=is_local):
+        if if_needed and raftcluster.has_value(full_control(), key, parsed, node, is_local=is_local):
             output.no_change({"key": key}, f"{key} already has that value")
             return
         if is_local:
-            control().config.set_local(key, parsed)
+            core_control().config.set_local(key, parsed)
             output.change({"key": key}, f"{key} set on this node")
             return
-        revision = control().config.set(
+        revision = core_control().config.set(
             key, parsed, node=node, reason=reason, author=author(), expect_revision=expect_revision
         )
     except FrameError as error:
@@ -185,7 +188,7 @@ def _to_registered_type(key: str, text: str, parsed: Any) -> Any:
         return to_switch(text, parsed) if key == "local/maillog/enabled" else parsed
     kinds = {
         f"{each['prefix']}/{name}": kind.get("type")
-        for each in control().config.schemas()
+        for each in core_control().config.schemas()
         for name, kind in each["document"]["properties"].items()
         if isinstance(kind, dict)
     }
@@ -236,10 +239,10 @@ def _parse(text: str, name: str) -> Any:
 def delete(key: str, node: str | None, is_local: bool, reason: str) -> None:
     """Unset KEY on every node. Its history is kept."""
     if is_local:
-        control().config.delete_local(key)
+        core_control().config.delete_local(key)
         output.result({"key": key}, f"{key} unset on this node")
         return
-    revision = control().config.delete(key, node=node, reason=reason, author=author())
+    revision = core_control().config.delete(key, node=node, reason=reason, author=author())
     output.result({"key": key, "revision": revision}, f"{key} unset at revision {revision}")
 
 
@@ -249,7 +252,7 @@ def history(key: str) -> None:
     """Show all stored versions of KEY."""
     show = output.records("revision", "time", "value", "author", "reason")
     output.result(
-        control().config.history(key),
+        core_control().config.history(key),
         lambda found: show([{**each, "value": _display_value(each["value"], key)} for each in found]),
     )
 
@@ -262,7 +265,7 @@ def log(prefix: str, limit: int, before: int | None) -> None:
     """Show recent changes to keys that start with PREFIX."""
     columns = ("revision", "time", "author", "node", "key", "value", "reason")
     output.result(
-        control().config.log(prefix, limit=limit, before=before),
+        core_control().config.log(prefix, limit=limit, before=before),
         lambda found: output.records(*columns)([{**each, "value": _text(each)} for each in found]),
     )
 
@@ -276,7 +279,7 @@ def at(moment: float, prefix: str) -> None:
     MOMENT is a revision or a local time. With PREFIX, only keys that start with PREFIX are shown.
     """
     output.result(
-        control().config.at(to_revision(moment), prefix),
+        core_control().config.at(to_revision(moment), prefix),
         lambda found: output.table(
             ("key", "value", "revision"), [[key, _text(each), each["revision"]] for key, each in found.items()]
         ),
@@ -294,7 +297,7 @@ def diff(first: float, second: float | None, prefix: str) -> None:
     """
     until = None if second is None else to_revision(second)
     output.result(
-        control().config.diff(to_revision(first), until, prefix),
+        core_control().config.diff(to_revision(first), until, prefix),
         lambda found: output.table(
             ("key", "before", "after"), [[each["key"], _text(each["before"]), _text(each["after"])] for each in found]
         ),
@@ -307,8 +310,8 @@ def diff(first: float, second: float | None, prefix: str) -> None:
 @reason_option
 def rollback(moment: float, prefix: str, reason: str) -> None:
     """Restore the configuration as it was at MOMENT. MOMENT is a revision or a local time. The change is atomic."""
-    revision = control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
-    if prefix and not revision and not control().config.keys(prefix):
+    revision = core_control().config.rollback(to_revision(moment), prefix, reason=reason, author=author())
+    if prefix and not revision and not core_control().config.keys(prefix):
         progress(f"warning: no key begins with {prefix} (see `config keys`; for a shared file use `files rollback`)")
     output.result(
         {"revision": revision}, f"rolled back, revision {revision}" if revision else "nothing has changed since"
@@ -324,7 +327,7 @@ def verify(offline: bool) -> None:
     nodes at the same revision. If you store that digest elsewhere, you can prove later that nothing before it was
     altered. If the chain is broken, the first bad revision is printed, and the exit code is 14.
     """
-    found = raftcluster.verify_config(data_directory())._asdict() if offline else control().config.verify()
+    found = raftcluster.verify_config(data_directory())._asdict() if offline else core_control().config.verify()
     if found["bad"] is not None:
         raise raftcluster.Damaged(f"revision {found['bad']}: {found['reason']}", subject="config")
     output.result(found, f"revisions {found['first']} to {found['last']} are intact\ndigest {found['digest']}")
@@ -336,7 +339,7 @@ def applied() -> None:
 
     If a program failed to apply a newer revision of the configuration, the reason is shown.
     """
-    client = control()
+    client = core_control()
     output.result(client.config.reports(), output.records("node", "revision", "time", "problem"))
     # If a node's own process applies the configuration, its workers' errors appear only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
@@ -356,7 +359,7 @@ def schema() -> None:
         ]
         output.table(("key", "type", "version"), rows)
 
-    output.result(control().config.schemas(), show)
+    output.result(core_control().config.schemas(), show)
 
 
 @config.command()
@@ -367,7 +370,7 @@ def unregister(prefix: str) -> None:
     The cluster keeps the newest type that a program has registered for PREFIX. Run this after downgrading all hosts to
     an earlier release, and then restart the program on one host. No values are changed.
     """
-    version = control().config.unregister(prefix)
+    version = core_control().config.unregister(prefix)
     output.result(
         {"prefix": prefix, "version": version}, f"the next program that starts will register its type for {prefix}"
     )
@@ -378,7 +381,7 @@ def unregister(prefix: str) -> None:
 def keys(prefix: str) -> None:
     """List the keys that start with PREFIX. Keys under local/ exist only on this node."""
     output.result(
-        control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
+        core_control().config.keys(prefix), lambda found: output.echo("".join(f"{key}\n" for key in found), nl=False)
     )
 
 
@@ -388,5 +391,5 @@ def keys(prefix: str) -> None:
 def watch(prefix: str, since: int | None) -> None:
     """Print changes as they happen, until interrupted. Only keys that start with PREFIX are shown."""
     until_interrupted()
-    for change in control().config.watch(prefix, since):
+    for change in core_control().config.watch(prefix, since):
         output.result(change, f"{change['revision']}  {change['key']} = {_text(change)}")

@@ -11,7 +11,16 @@ from typing import Any, BinaryIO
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, control, fail, options, progress, reason_option
+from raftcluster.cli.common import (
+    Commands,
+    Duration,
+    author,
+    fail,
+    full_control,
+    options,
+    progress,
+    reason_option,
+)
 from raftcluster.cli.config import Moment, to_revision
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import plain_name, read_limited
@@ -78,7 +87,7 @@ def edit(name: str, **how: Any) -> None:
 
     If someone else changes the file while you are editing it, your change is rejected, and your draft is kept.
     """
-    found = control().files.read(name, node=how["node"])
+    found = full_control().files.read(name, node=how["node"])
     is_new = how["node"] is not None and found["key"].startswith("files/")
     descriptor, path = tempfile.mkstemp(prefix="raftcluster-", suffix=f"-{name}")
     with os.fdopen(descriptor, "wb") as draft:
@@ -113,7 +122,7 @@ def list_() -> None:
         rows = [[each["node"], *_folder_cells(each, found["files"])] for each in found["hosts"]]
         output.table(("node", "folder", "state", "left over"), rows)
 
-    output.result({"files": control().files.stored(), "hosts": control().files.hosts()}, show)
+    output.result({"files": full_control().files.stored(), "hosts": full_control().files.hosts()}, show)
 
 
 @files.command()
@@ -122,7 +131,7 @@ def list_() -> None:
 @click.option("--at", type=Moment(), help="Print the text as it was at this revision or local time.")
 def get(name: str, node: str | None, at: float | None) -> None:
     """Print the contents of NAME."""
-    found = control().files.read(name, node=node, revision=None if at is None else to_revision(at))
+    found = full_control().files.read(name, node=node, revision=None if at is None else to_revision(at))
     output.result(found, lambda _: output.echo(found["text"].encode(), nl=False))
 
 
@@ -140,7 +149,7 @@ def diff(name: str, file: BinaryIO | None, node: str | None, since: float | None
         new = _read(name, file, force=True)
         titles = (name, str(getattr(file, "name", "-")))
     else:
-        now = control().files.read(name, node=node)
+        now = full_control().files.read(name, node=node)
         revision = now["revision"] - 1 if since is None else to_revision(since)
         old = _stored_text(name, node, revision)
         new = now["text"]
@@ -157,7 +166,7 @@ def remove(name: str, **how: Any) -> None:
 
     The file's history is kept. The file also stays on each host, because Postfix may still read it.
     """
-    revision = control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
+    revision = full_control().files.remove(name, node=how["node"], reason=how["reason"], author=author())
     _report(_results(name, {"revision": revision, "changed": True}, how), "removed")
 
 
@@ -169,7 +178,7 @@ def log(name: str, limit: int) -> None:
 
     With NAME, only changes to that file are shown. A change without a size is a removal.
     """
-    output.result(control().files.log(name, limit=limit), _show_files)
+    output.result(full_control().files.log(name, limit=limit), _show_files)
 
 
 @files.command()
@@ -184,20 +193,20 @@ def rollback(moment: float, name: str, reason: str, wait: float) -> None:
     """
     changes = [
         _results(each["name"], {"revision": each["revision"], "changed": True}, {"node": each["node"], "wait": wait})
-        for each in control().files.rollback(to_revision(moment), name, reason=reason, author=author())
+        for each in full_control().files.rollback(to_revision(moment), name, reason=reason, author=author())
     ]
     _report(changes, "rolled back")
 
 
 def _read(name: str, file: BinaryIO, *, force: bool) -> str:
     content = read_limited(file, files_limits.FILE_BYTES, "split it: Postfix accepts a list of tables")
-    return control().files.prepare(name, content, force=force)
+    return full_control().files.prepare(name, content, force=force)
 
 
 def _stored_text(name: str, node: str | None, revision: int | None = None) -> str:
     """Return the stored text of a shared file, or "" if there is no such file."""
     try:
-        return str(control().files.read(name, node=node, revision=revision)["text"])
+        return str(full_control().files.read(name, node=node, revision=revision)["text"])
     except Rejected as error:
         if error.code != "no-file":
             raise
@@ -205,7 +214,7 @@ def _stored_text(name: str, node: str | None, revision: int | None = None) -> st
 
 
 def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, Any]:
-    remote = control(timeout=2 * files_limits.POSTMAP_SECONDS).files
+    remote = full_control(timeout=2 * files_limits.POSTMAP_SECONDS).files
     given = {key: how[key] for key in ("node", "force", "reason")}
     change = dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
     doubts = remote.describe_doubts(name, text)
@@ -217,7 +226,7 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
 
 
 def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str, Any]:
-    remote = control(timeout=how["wait"] + files_limits.FILES_WAIT_SECONDS).files
+    remote = full_control(timeout=how["wait"] + files_limits.FILES_WAIT_SECONDS).files
     hosts = remote.results(name, change["revision"], node=how["node"], wait=how["wait"])
     return {"name": name, **change, "hosts": hosts}
 

@@ -20,7 +20,7 @@ from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
     author,
-    control,
+    full_control,
     if_needed_option,
     json_or_text,
     options,
@@ -78,7 +78,7 @@ def explain(client: str, sender: str, recipient: str, name: str | None) -> None:
     """
     only_in_json = ("key", "cluster_time_ms", "settings_revision")
     output.result(
-        control().greylist.explain(client, sender, recipient, client_name=name),
+        full_control().greylist.explain(client, sender, recipient, client_name=name),
         lambda found: output.document({row: value for row, value in found.items() if row not in only_in_json}),
     )
     if name is None and not output.is_json():
@@ -93,7 +93,7 @@ def stats() -> None:
     counted until they would have expired.
     """
     output.result(
-        control().greylist.stats(),
+        full_control().greylist.stats(),
         lambda found: output.document(
             {**found, "nodes": [{"node": node, **counts} for node, counts in found["nodes"].items()]}
         ),
@@ -115,7 +115,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
     See docs/reference/settings.md in the manual for all settings.
     """
     wanted = {}
-    current = dict(control().greylist.settings()) if changes else {}
+    current = dict(full_control().greylist.settings()) if changes else {}
     for change in changes:
         name, equals, value = change.partition("=")
         if not equals:
@@ -124,12 +124,12 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
             remedy = "training=on lets all mail pass, training=off greylists again"
             raise raftcluster.Rejected(f"there is no greylist setting {name!a}", subject=name, remedy=remedy)
         wanted[name] = _to_setting(value, current.get(name))
-    if if_needed and raftcluster.has_settings(control(), wanted):
+    if if_needed and raftcluster.has_settings(full_control(), wanted):
         wanted = {}
     if wanted:
-        control().greylist.configure(wanted, reason=reason, author=author())
-    output.change(control().greylist.settings(), output.facts, is_changed=bool(wanted))
-    for warning in control().status().get("warnings", ()):
+        full_control().greylist.configure(wanted, reason=reason, author=author())
+    output.change(full_control().greylist.settings(), output.facts, is_changed=bool(wanted))
+    for warning in full_control().status().get("warnings", ()):
         progress(f"warning: {warning}")
 
 
@@ -150,10 +150,12 @@ def learn(logs: tuple[BufferedReader, ...]) -> None:
     from correspondents pass without delay. A LOG may be compressed with gzip. Use `-` to read standard input until end
     of file.
     """
-    count = control().greylist.correspondents.add([])  # Fail early, not at the first mail in a pipe.
+    count = full_control().greylist.correspondents.add([])  # Fail early, not at the first mail in a pipe.
     for log in logs:
         try:
-            count += control().greylist.correspondents.load(GzipFile(fileobj=log) if log.name.endswith(".gz") else log)
+            count += full_control().greylist.correspondents.load(
+                GzipFile(fileobj=log) if log.name.endswith(".gz") else log
+            )
         except (BadGzipFile, EOFError, zlib.error) as error:
             raise click.BadParameter(f"{log.name} is damaged, and was read only up to the damage: {error}") from error
     none = "no outgoing mail was found: give a log with the lines of Postfix's pickup, qmgr and smtp"
@@ -175,7 +177,7 @@ def list_(limit: int | None, **selection: Any) -> None:
         if after:
             report(f"{int(after[:4], 16) / 0x10000:.0%} of the triplets searched")  # Their keys are hashes.
         start = time.monotonic()
-        shown = control().greylist.records.show(after=after, look_at=_SCAN_LIMIT, **selection)
+        shown = full_control().greylist.records.show(after=after, look_at=_SCAN_LIMIT, **selection)
         if shown["next"]:  # Throttle, so that few checks have to wait behind a page.
             time.sleep(rest_after(time.monotonic() - start, _LIST_DUTY_CYCLE, _MAX_PAUSE_SECONDS))
         return shown
@@ -198,7 +200,7 @@ def forget(reason: str, **selection: Any) -> None:
     If --client is the only option, the client also loses the exemption that it earned through mail that passed. A
     disconnected node deletes the triplets when it reconnects.
     """
-    records = control().greylist.records
+    records = full_control().greylist.records
     report = terminal_progress()
     found: Any = None
     try:
@@ -229,7 +231,7 @@ def export(form: Literal["jsonl", "csv"], file: Path) -> None:
     def content() -> Iterator[bytes]:
         nonlocal count
         report = terminal_progress()
-        lines = control().greylist.records.export(form)
+        lines = full_control().greylist.records.export(form)
         while piece := list(islice(lines, _EXPORT_LINES)):
             count += len(piece)
             yield "".join(piece).encode("utf-8", "surrogateescape")
@@ -255,7 +257,7 @@ def import_(file: Path, strict: bool, reason: str) -> None:
     FILE is a file written by `export`. Importing it twice is harmless. If the file was edited or truncated, the
     complete records are imported, with a warning about the other lines.
     """
-    found = control().greylist.records.load(file, author=author(), reason=reason, strict=strict)
+    found = full_control().greylist.records.load(file, author=author(), reason=reason, strict=strict)
     output.result(found, lambda _: output.facts({name: found[name] for name in found if name != "warnings"}))
     for warning in found.get("warnings", ()):
         progress(f"warning: {output.text(warning)}")
@@ -273,8 +275,8 @@ def show() -> None:
     Both lists are always printed. A warning is shown if a list does not apply because the setting `exempt_roles` or
     `exempt_providers` is off.
     """
-    text = control().greylist.exemptions()
-    settings = dict(control().greylist.settings())
+    text = full_control().greylist.exemptions()
+    settings = dict(full_control().greylist.settings())
     output.result(tomllib.loads(text), lambda _: output.echo(text, nl=False))
     for name, listed in _EXEMPTION_SWITCHES.items():
         if not settings[name]:
@@ -289,7 +291,7 @@ def renew(reason: str) -> None:
     Mail from these ranges then passes on all nodes. The ranges are stored as the list `provider-ranges`. If a
     provider's record cannot be read, the provider is reported and its old ranges are kept. Run this weekly on one host.
     """
-    output.result(control().greylist.renew_exemptions(author=author(), reason=reason), output.document)
+    output.result(full_control().greylist.renew_exemptions(author=author(), reason=reason), output.document)
 
 
 greylist.add_command(lists)

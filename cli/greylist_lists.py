@@ -16,7 +16,7 @@ from raftcluster.cli.common import (
     Commands,
     Duration,
     author,
-    control,
+    full_control,
     if_needed_option,
     options,
     pages,
@@ -87,12 +87,12 @@ def add(effect: str, kind: str, pattern: str, comment: str, expires: float | Non
     entry = {"effect": effect, "kind": kind, "comment": comment, "lifetime": expires}
 
     def needed() -> list[str]:
-        return raftcluster.missing_patterns(control(), effect, kind, patterns, comment, expires)
+        return raftcluster.missing_patterns(full_control(), effect, kind, patterns, comment, expires)
 
     def add_all(chosen: list[str]) -> int:
         entries = [{**entry, "pattern": each} for each in chosen]
         try:
-            return int(control().greylist.lists.add_all(entries, author=author(), **how))
+            return int(full_control().greylist.lists.add_all(entries, author=author(), **how))
         except Rejected as error:
             if error.code == "entry-exists":
                 error.remedy = "use --replace, or remove it"
@@ -116,10 +116,10 @@ def remove(effect: str, kind: str, pattern: str, reason: str, if_needed: bool) -
     kind, patterns = _to_patterns(kind, pattern)
 
     def needed() -> list[str]:
-        return raftcluster.listed_patterns(control(), effect, kind, patterns)
+        return raftcluster.listed_patterns(full_control(), effect, kind, patterns)
 
     def remove_all(chosen: list[str]) -> int:
-        remove_one = partial(control().greylist.lists.remove, effect, kind, author=author(), reason=reason)
+        remove_one = partial(full_control().greylist.lists.remove, effect, kind, author=author(), reason=reason)
         return int(max(map(remove_one, chosen)))
 
     revision = _change_if_needed(remove_all, needed) if if_needed else remove_all(patterns)
@@ -187,7 +187,7 @@ def import_(paths: tuple[Path, ...], sync: bool, watch: bool, **how: Any) -> Non
         raise click.UsageError("the files would have the same name; import them one by one, each with its own --name")
 
     def load(path: Path) -> None:
-        report = control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
+        report = full_control().greylist.lists.load(path, sync=sync or watch, author=author(), **how)
         output.result(report, partial(_show_import, how["dry_run"]))
 
     imported = {path: _file_signature(path) for path in paths}
@@ -253,7 +253,7 @@ def _file_signature(path: Path) -> object:
 @lists.command()
 def files() -> None:
     """List the imported files."""
-    found = control().greylist.lists.files()
+    found = full_control().greylist.lists.files()
     output.result(found, output.records("name", "entries", "author", "node", "time") if found else "no files")
 
 
@@ -262,7 +262,7 @@ def files() -> None:
 @reason_option
 def drop(name: str, reason: str) -> None:
     """Remove all entries of the imported file NAME on all nodes."""
-    revision = control().greylist.lists.drop(name, author=author(), reason=reason)
+    revision = full_control().greylist.lists.drop(name, author=author(), reason=reason)
     output.result({"revision": revision}, f"dropped; the lists are at revision {revision}")
 
 
@@ -270,7 +270,7 @@ def drop(name: str, reason: str) -> None:
 def show() -> None:
     """List the entries with comment, author and expiry."""
     output.result(
-        list(pages(control().greylist.lists.show, "entries")),
+        list(pages(full_control().greylist.lists.show, "entries")),
         lambda found: output.records(*found[0])(found) if found else output.echo("no entries"),
     )
 
@@ -290,7 +290,7 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
 
     def show(found: Mapping[str, Any]) -> None:
         output.echo(_RULES[found["rule"]])
-        verdict = control().greylist.explain(client, sender, recipient, client_name=name)
+        verdict = full_control().greylist.explain(client, sender, recipient, client_name=name)
         output.echo(f"The answer now is {verdict['action']} ({verdict['rule']}): {printable(verdict['text'])}")
         entries = found["entries"]
         kinds = {each["kind"] for each in entries if each["matches"] and each["effect"] == "allow"}
@@ -305,7 +305,8 @@ def test(client: str, sender: str, recipient: str, name: str | None, everything:
         if len(shown) < len(entries):
             output.echo(f"and {len(entries) - len(shown)} more that do not match; --all shows them")
 
-    opted_in_only = control().greylist.settings()["recipients"] == "opted-in"
+    opted_in_only = full_control().greylist.settings()["recipients"] == "opted-in"
     output.result(
-        control().greylist.lists.test(client, sender, recipient, client_name=name, opted_in_only=opted_in_only), show
+        full_control().greylist.lists.test(client, sender, recipient, client_name=name, opted_in_only=opted_in_only),
+        show,
     )

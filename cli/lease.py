@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, control
+from raftcluster.cli.common import Commands, core_control
 
 
 @click.group(cls=Commands)
@@ -17,4 +17,4 @@ def lease() -> None:
 def list_() -> None:
     """List the leases with their holders and fencing tokens."""
     columns = ("name", "node", "token", "since", "expires", "released")
-    output.result(control().lease.list(), output.records(*columns))
+    output.result(core_control().lease.list(), output.records(*columns))

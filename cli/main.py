@@ -2,58 +2,103 @@
 
 from __future__ import annotations
 
-import platform
 from pathlib import Path
+from typing import Any, Final
 
 import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.backup import backup, recover, restore
-from raftcluster.cli.certs import certs
-from raftcluster.cli.cluster import init, join, rejoin, status, transfer
-from raftcluster.cli.common import DIRECTORY, Command, Commands, VariableOption
-from raftcluster.cli.config import config
-from raftcluster.cli.destroy import destroy
-from raftcluster.cli.discovery import add, discover, preflight
-from raftcluster.cli.files import files
-from raftcluster.cli.greylist import greylist
-from raftcluster.cli.health import health
-from raftcluster.cli.installation import artefact, push, setup
-from raftcluster.cli.lease import lease
-from raftcluster.cli.members import invite, members, tokens
-from raftcluster.cli.notifications import notifications
-from raftcluster.cli.postfix import postfix
-from raftcluster.cli.quarantine import quarantine
-from raftcluster.cli.records import audit, events, logs
-from raftcluster.cli.serve import serve
-from raftcluster.cli.verify import verify
-from raftcluster.cli.web import web
+from raftcluster.cli.command_table import SECTIONS, LazyCommands
+from raftcluster.cli.common import DIRECTORY, Commands, VariableOption
 
-_COMPLETION = {
-    "bash": "echo 'eval \"$(_RAFTCLUSTER_COMPLETE=bash_source raftcluster)\"' >> ~/.bashrc",
-    "zsh": "echo 'eval \"$(_RAFTCLUSTER_COMPLETE=zsh_source raftcluster)\"' >> ~/.zshrc",
-    "fish": "_RAFTCLUSTER_COMPLETE=fish_source raftcluster > ~/.config/fish/completions/raftcluster.fish",
+_EVERYDAY_HELP: Final = f"""\
+Usage: {{program}} [-C DIR] COMMAND [ARGS]...
+Run a cluster of hosts that share data, such as one greylist for Postfix.
+
+Form a cluster, and add hosts:
+  init --name CLUSTER       On the first host: create the cluster.
+  invite HOST               On a member: print a token that lets HOST join.
+  join MEMBER:PORT          On the new host: join, with that token.
+  serve                     On every host, after init or join: run the node.
+  setup                     Or install and form a whole cluster over SSH.
+Look at the cluster:
+  status                    Show its state, and how to fix any problem.
+  members                   List its hosts.
+Remove hosts:
+  members remove HOST       Remove HOST, whether it is running or not.
+  members replace OLD NEW   Remove OLD, and print a token that lets NEW join.
+  destroy --every-node      Tear down the whole cluster, on every host.
+Mail:
+  greylist, quarantine      Manage the shared greylist, and held mail.
+  postfix, files, logs      Set up Postfix, share its tables, read the mail log.
+
+-C, --dir DIR sets the node's data directory (default: {DIRECTORY}).
+COMMAND --help describes a command. --help-all lists all commands and options.
+"""
+"""The text of --help. Together with the next shell prompt, it must fit 24 lines of 80 columns."""
+
+_REMOVE: Final = "To remove a host from the cluster, run `raftcluster members remove HOST` on any member."
+_SUGGESTIONS: Final = {
+    **dict.fromkeys(("remove", "rm", "delete", "evict", "kick", "leave"), _REMOVE),
+    "replace": "To replace a host, run `raftcluster members replace OLD NEW` on any member.",
+    **dict.fromkeys(("list", "ls", "member", "nodes", "hosts"), "To list the hosts, run `raftcluster members`."),
+    **dict.fromkeys(("create", "bootstrap"), "To create a cluster, run `raftcluster init --name CLUSTER`."),
+    **dict.fromkeys(("start", "run"), "To run the node in the foreground, run `raftcluster serve`."),
+    "teardown": "To tear down the whole cluster, run `raftcluster destroy --every-node`.",
+    "help": "Run `raftcluster --help` for the everyday commands, or `raftcluster --help-all` for all of them.",
 }
+"""Advice for words that users are likely to try as commands."""
 
 
 class _Main(Commands):
-    """The top-level command group, whose help lists the commands in sections."""
+    """The top-level command group. It imports a command when it is used, and its help shows the everyday work."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.commands = LazyCommands({name: module for each in SECTIONS.values() for name, module in each.items()})
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the command names in help order."""
+        """Return the names of all commands, in the order of --help-all."""
         return list(self.commands)
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command that `args` begins with. For a common wrong guess, fail with the right command."""
+        word = args[0]
+        if word in _SUGGESTIONS and word not in self.commands and not ctx.resilient_parsing:
+            ctx.fail(f"No such command {word!r}. {_SUGGESTIONS[word]}")
+        return super().resolve_command(ctx, args)
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the help for --help, which loads no command."""
+        formatter.write(_EVERYDAY_HELP.format(program=ctx.command_path))
+
+    def full_help(self, ctx: click.Context) -> str:
+        """Return the help for --help-all."""
+        formatter = ctx.make_formatter()
+        super().format_help(ctx, formatter)
+        return formatter.getvalue().rstrip("\n")
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of commands, grouped by section."""
-        width = max(map(len, self.commands))
-        for title, commands in _SECTIONS.items():
+        """Write the list of all commands by section. Commands that a program has added come last."""
+        titles = {name: title for title, names in SECTIONS.items() for name in names}
+        width = max(map(len, self.commands), default=0)
+        sections: dict[str, list[tuple[str, str]]] = {}
+        for name, command in self.commands.items():
+            if not command.hidden:
+                row = (name.ljust(width), command.get_short_help_str(formatter.width - width - 6))
+                sections.setdefault(titles.get(name, "Other commands"), []).append(row)
+        for title, rows in sections.items():
             with formatter.section(title):
-                rows = [
-                    (str(each.name).ljust(width), each.get_short_help_str(formatter.width - width - 6))
-                    for each in commands
-                ]
                 formatter.write_dl(rows)
+
+
+def _show_full_help(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
+    if wanted and not ctx.resilient_parsing:
+        output.echo(main.full_help(ctx))
+        ctx.exit()
 
 
 @click.group(cls=_Main)
@@ -68,7 +113,15 @@ class _Main(Commands):
     show_default=True,
     help="The node's data directory.",
 )
-@click.version_option(package_name="raftcluster", message="%(version)s", help="Print the version and exit.")
+@click.version_option(raftcluster.__version__, message="%(version)s", help="Print the version and exit.")
+@click.option(
+    "--help-all",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_full_help,
+    help="List all commands and exit.",
+)
 @click.pass_context
 def main(ctx: click.Context, directory: Path) -> None:
     """Run and manage a cluster of hosts that share the same data.
@@ -96,37 +149,3 @@ def main(ctx: click.Context, directory: Path) -> None:
     `raftcluster COMMAND --help` describes a command and its options.
     """
     ctx.obj = directory.absolute()
-
-
-@click.command(cls=Command)
-def version() -> None:
-    """Print version information for bug reports."""
-    from importlib.metadata import version as installed  # no other command needs it
-
-    packages = ("lmdb", "cryptography", "msgpack", "click")
-    found = {"raftcluster": raftcluster.__version__} | {name: installed(name) for name in packages}
-    found |= {"pysyncobj": raftcluster.ENGINE_VERSION, "python": platform.python_version()}
-    found["extension"] = raftcluster.EXTENSION_STATE
-    pushed = raftcluster.installed_artefact()
-    found |= {} if pushed is None else {"artefact": pushed.hash}
-    output.result(found, output.facts)
-
-
-@click.command()
-@click.argument("shell", type=click.Choice(list(_COMPLETION), case_sensitive=False), default="bash")
-def completion(shell: str) -> None:
-    """Print the command that installs tab completion for SHELL."""
-    output.echo(_COMPLETION[shell])
-
-
-_SECTIONS = {
-    "Cluster": (init, serve, status, health, web, invite, join, rejoin, members, tokens, transfer, certs, verify),
-    "Mail": (greylist, files, logs, quarantine, postfix),
-    "Configuration, records and jobs": (config, events, audit, notifications, lease),
-    "Installation over SSH": (setup, push, preflight, discover, add, artefact),
-    "Backup, recovery and destruction": (backup, restore, recover, destroy),
-    "This program": (version, completion),
-}
-for section in _SECTIONS.values():
-    for command in section:
-        main.add_command(command)

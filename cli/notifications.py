@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, control, json_or_text, until_interrupted
+from raftcluster.cli.common import Commands, Duration, author, core_control, json_or_text, until_interrupted
 
 
 @click.group(cls=Commands)
@@ -18,14 +18,14 @@ def notifications() -> None:
 def list_(everything: bool) -> None:
     """List unacknowledged notifications, oldest first."""
     columns = ("position", "severity", "text", "node", "repeats")
-    output.result(control().notifications.list(acknowledged=everything), output.records(*columns))
+    output.result(core_control().notifications.list(acknowledged=everything), output.records(*columns))
 
 
 @notifications.command()
 @click.argument("position", type=int)
 def ack(position: int) -> None:
     """Acknowledge a notification for the whole cluster. POSITION is the position shown by `list`."""
-    first = control().notifications.acknowledge(position, author=author())
+    first = core_control().notifications.acknowledge(position, author=author())
     text = f"{position} is acknowledged" if first else f"{position} was already acknowledged"
     output.result({"position": position, "first": first}, text)
 
@@ -41,7 +41,7 @@ def ack(position: int) -> None:
 def publish(severity: str, text: str, key: str, ttl: float, payload: str | None) -> None:
     """Publish TEXT to the whole cluster. SEVERITY is info, warning, error or critical."""
     data = None if payload is None else json_or_text(payload)
-    position = control().notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
+    position = core_control().notifications.publish(severity, text, key=key, payload=data, ttl=ttl)
     output.result({"position": position}, f"published at {position}")
 
 
@@ -63,7 +63,7 @@ def follow(since: int | None, consumer: str | None, batch: int) -> None:
     consumer's name. --since applies only to a consumer that has no stored position yet.
     """
     until_interrupted()
-    for each in control().notifications.follow(since, consumer=consumer, batch=batch):
+    for each in core_control().notifications.follow(since, consumer=consumer, batch=batch):
         output.result(each, f"{each['position']}  {each['severity']}  {each['node']}  {output.text(each['text'])}")
 
 
@@ -72,7 +72,7 @@ def follow(since: int | None, consumer: str | None, batch: int) -> None:
 @click.argument("position", type=click.IntRange(0))
 def seek(consumer: str, position: int) -> None:
     """Make CONSUMER resume reading after POSITION."""
-    control().notifications.seek(consumer, position)
+    core_control().notifications.seek(consumer, position)
     output.result({"consumer": consumer, "position": position}, f"{consumer} continues after {position}")
 
 
@@ -80,6 +80,6 @@ def seek(consumer: str, position: int) -> None:
 @click.argument("consumer")
 def forget(consumer: str) -> None:
     """Delete the stored position of CONSUMER."""
-    known = control().notifications.forget(consumer)
+    known = core_control().notifications.forget(consumer)
     text = f"{consumer} is forgotten" if known else f"{consumer} is not known"
     output.result({"consumer": consumer, "known": known}, text)

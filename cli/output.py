@@ -1,4 +1,4 @@
-"""Output of results: tables for people, JSON for programs. Tables are plain text if rich is not installed."""
+"""Output of results: tables for people, JSON for programs. On a terminal, rich draws the tables, if installed."""
 
 from __future__ import annotations
 
@@ -41,11 +41,15 @@ def echo(message: str | bytes = "", *, err: bool = False, nl: bool = True, color
 
 def for_stream(stream: TextIO | None, content: str | bytes) -> str | bytes:
     """Return `content` with its control characters escaped if the stream is a terminal, and otherwise unchanged."""
-    # An application may have replaced the stream with an object that only has `write` and `flush`.
-    if stream is None or not hasattr(stream, "isatty") or not stream.isatty():
+    if stream is None or not _is_terminal(stream):
         return content
     decoded = content.decode(stream.encoding, "backslashreplace") if isinstance(content, bytes) else content
     return _CONTROLS.sub(lambda found: _escaped(found[0]), decoded)
+
+
+def _is_terminal(stream: TextIO) -> bool:
+    # An application may have replaced the stream with an object that only has `write` and `flush`.
+    return hasattr(stream, "isatty") and stream.isatty()
 
 
 def is_json() -> bool:
@@ -113,15 +117,15 @@ def one_line(value: Any) -> str:
 def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable[Sequence[Cell]] = ()) -> None:
     """Print a table, with numeric columns right-aligned.
 
-    `more` streams additional rows for a long table, which do not affect the column widths. It is ignored unless `rows`
-    has more than `_STYLED_ROWS` entries.
+    `more` streams additional rows for a long table, which do not affect the column widths. It must be empty unless
+    `rows` has more than `_STYLED_ROWS` entries.
     """
     cells = [[text(cell) for cell in row] for row in rows]
     right = [bool(rows) and all(type(row[n]) in (int, float) for row in rows) for n in range(len(columns))]
-    if len(rows) > _STYLED_ROWS:
+    if len(rows) > _STYLED_ROWS or not _is_terminal(sys.stdout):
         _plain_table(columns, cells, right, ([text(cell) for cell in row] for row in more))
         return
-    try:  # imported here because it takes as long as all other imports together
+    try:  # Imported here, because it is slow to import.
         from rich.console import Console
         from rich.table import Table
     except ImportError:  # the extra `cli` is not installed
@@ -132,10 +136,7 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable
         shown.add_column(text(name), justify="right" if to_right else "left", overflow="fold")
     for row in cells:
         shown.add_row(*row)
-    console = Console(markup=False, emoji=False, highlight=False, soft_wrap=False)
-    if not console.is_terminal:
-        console.width = 10_000  # a pipe has no width, so do not wrap rows
-    console.print(shown)
+    Console(markup=False, emoji=False, highlight=False, soft_wrap=False).print(shown)
 
 
 def records(*columns: str) -> Callable[[Sequence[Mapping[str, Any]]], None]:

@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
 from raftcluster.cli import quarantine_upkeep as upkeep
-from raftcluster.cli.common import Commands, Duration, Since, author, control, progress
+from raftcluster.cli.common import Commands, Duration, Since, author, full_control, progress
 from raftcluster.cli.quarantine_search import description, find_messages, harmless, show_messages
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected
 from raftcluster.mail.quarantine.copies.intactness import is_intact
@@ -55,8 +55,8 @@ def list_(newest: int | None, **terms: Any) -> None:
 @click.option("--headers", is_flag=True, help="Also show the message's header.")
 def show(id: str, headers: bool) -> None:
     """Show the message ID, its recipients, and why it is held."""
-    found = {**_with_copies(_readable(control().quarantine.show(id))), **description(id)}
-    output.result({**found, "headers": control().quarantine.headers(id)} if headers else found, _show_message)
+    found = {**_with_copies(_readable(full_control().quarantine.show(id))), **description(id)}
+    output.result({**found, "headers": full_control().quarantine.headers(id)} if headers else found, _show_message)
 
 
 def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
@@ -65,7 +65,7 @@ def _with_copies(found: dict[str, Any]) -> dict[str, Any]:
     The record's `intact` field then also takes the copies into account (see `is_intact`).
     """
     try:
-        copies = control().quarantine.copies(found["id"])
+        copies = full_control().quarantine.copies(found["id"])
     except NodeTooOld:
         return found
     if copies is None:
@@ -152,7 +152,7 @@ def _warn_about_malware(id: str) -> None:
     We do not ask for confirmation, because a prompt would block existing scripts that run at a terminal.
     """
     try:
-        if not control().quarantine.is_malware(id):
+        if not full_control().quarantine.is_malware(id):
             return
     except RaftclusterError:  # The node may be too old to tell. The release itself reports any other error.
         return
@@ -162,9 +162,9 @@ def _warn_about_malware(id: str) -> None:
 def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -> None:
     try:
         if alone:
-            done = _readable(control().quarantine.release_alone(id, number, author=author(), again=again))
+            done = _readable(full_control().quarantine.release_alone(id, number, author=author(), again=again))
         else:
-            done = _readable(control().quarantine.release(id, number, author=author(), claim=claim, again=again))
+            done = _readable(full_control().quarantine.release(id, number, author=author(), claim=claim, again=again))
     except Rejected as error:
         if error.code == "quarantine-delivered":
             error.message = f"it was already handed to Postfix, so {error.message}"
@@ -191,7 +191,7 @@ def export(id: str) -> None:
             subject=id,
             remedy="add `> message.eml` or `| less`",
         )
-    message = control().quarantine.export(id, author=author())
+    message = full_control().quarantine.export(id, author=author())
     if output.is_json():
         output.as_json({"id": id, "base64": base64.b64encode(message).decode()})
     else:
@@ -210,7 +210,7 @@ def discard(id: tuple[str, ...], yes: bool, **selection: Any) -> None:
     """
     terms = upkeep.given_terms(id, selection)
     if len(id) == 1:
-        existed = control().quarantine.discard(id[0], author=author())
+        existed = full_control().quarantine.discard(id[0], author=author())
         output.result({"id": id[0], "was_there": existed}, "discarded" if existed else "there is no such message")
     else:
         upkeep.discard_many(id, terms, yes)

@@ -11,7 +11,7 @@ import click
 
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
-from raftcluster.cli.common import control, pages
+from raftcluster.cli.common import full_control, pages
 from raftcluster.mail.text import readable
 
 _CELL_CHARACTERS: Final = 60
@@ -29,14 +29,14 @@ def find_messages(terms: Mapping[str, Any], most: int | None) -> list[dict[str, 
         given = {name: value for name, value in terms.items() if value is not False}
         if given.keys() - _LEGACY_TERMS:
             raise
-    listed = list(pages(partial(control().quarantine.list, **given), "messages"))
+    listed = list(pages(partial(full_control().quarantine.list, **given), "messages"))
     return [{**each, "subject": each["reason"]} for each in listed[::-1][:most]]
 
 
 def description(ident: str) -> dict[str, Any]:
     """Return a held message's From header, subject and filter verdict. Empty if the node runs version 0.2."""
     try:
-        found = control().quarantine.describe(ident)
+        found = full_control().quarantine.describe(ident)
     except NodeTooOld:
         return {}
     return {name: found[name] for name in ("from_header", "subject", "why", "malware")}
@@ -68,7 +68,7 @@ def _search(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
     unread = 0
     cursor = ""
     while True:
-        page = control().quarantine.search(cursor, most - len(found) if most else _PAGE, **terms)
+        page = full_control().quarantine.search(cursor, most - len(found) if most else _PAGE, **terms)
         found += map(dict, page["messages"])
         unread += page["unread"]
         cursor = page["next"]

@@ -15,7 +15,7 @@ from raftcluster.cli.common import (
     Command,
     Since,
     author,
-    control,
+    full_control,
     if_needed_option,
     json_or_text,
     options,
@@ -64,7 +64,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
         if not equals:
             raise click.BadParameter(f"{change!r} is not NAME=VALUE")
         given[name] = json_or_text(value)
-    quarantine = control().quarantine
+    quarantine = full_control().quarantine
     is_changed = False
     if given:
         future = quarantine.settings_after(given)
@@ -77,7 +77,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
 
 
 def _confirm_losses(present: Mapping[str, Any], future: Mapping[str, Any], yes: bool) -> None:
-    quarantine = control().quarantine
+    quarantine = full_control().quarantine
     if (cutoff := upkeep.expiry_cutoff(quarantine, present, future)) is not None:
         _confirm(f"remove all mail that was held before {output.moment(cutoff)}", yes)
     if surplus := upkeep.messages_to_evict(quarantine, present, future):
@@ -105,7 +105,7 @@ def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, A
 def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> None:
     """Discard the messages in `ids`, or those that match `terms`, after confirmation."""
     upkeep.check_ids(ids)
-    quarantine = control().quarantine
+    quarantine = full_control().quarantine
     ids, left_out = upkeep.plan_discard(ids, _select(terms))
     shared = len(left_out)
     if shared:
@@ -121,7 +121,7 @@ def discard_many(ids: Sequence[str], terms: Mapping[str, Any], yes: bool) -> Non
 def release_many(ids: Sequence[str], terms: Mapping[str, Any], malware: bool, yes: bool) -> None:
     """Release the messages in `ids`, or those that match `terms`, after confirmation. Exits nonzero on any failure."""
     upkeep.check_ids(ids, advice="; to name a recipient, give one ID and one NUMBER")
-    quarantine = control().quarantine
+    quarantine = full_control().quarantine
     selected = _select(terms)
     ids, infected = upkeep.plan_release(ids, selected, malware=malware)
     if infected:
@@ -157,7 +157,7 @@ def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
     """
     if not terms:
         return []
-    found = list(pages(partial(control().quarantine.select, **terms), "messages"))
+    found = list(pages(partial(full_control().quarantine.select, **terms), "messages"))
     if not found and ("sender" in terms or "recipient" in terms):
         progress(
             "no held mail matches: only the envelope is searched here, as `show ID` prints it,"

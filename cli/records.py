@@ -10,7 +10,7 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, Since, control, data_directory, progress, until_interrupted
+from raftcluster.cli.common import Command, Since, control, data_directory, full_control, progress, until_interrupted
 from raftcluster.cli.mail_arguments import to_client, to_mailbox
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
@@ -94,7 +94,7 @@ def logs(
         progress(f"warning: --since is in the future; it is now {output.moment(time.time() * 1000)}")
     silent = set[str]()
     if all_nodes:
-        batches = _with_notices(control().logs(since, follow=follow), silent)
+        batches = _with_notices(full_control().logs(since, follow=follow), silent)
     else:
         batches = _with_notices(_own_log(since, follow), silent)
     if any(each is not None for each in selection.values()):
@@ -118,7 +118,7 @@ def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
         log = raftcluster.read_logs(data_directory(), since, follow=follow)
     except raftcluster.MissingPrivilege as refusal:
         try:
-            yield from control()._own_logs(since, follow=follow)  # noqa: SLF001
+            yield from full_control()._own_logs(since, follow=follow)  # noqa: SLF001
         except raftcluster.NotRunning:
             raise refusal from None
     else:

@@ -14,7 +14,7 @@ from raftcluster.calls.results import (
 )
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, control, reason_option
+from raftcluster.cli.common import Commands, Duration, author, control, core_control, reason_option
 from raftcluster.errors import Refusal
 
 
@@ -41,7 +41,7 @@ def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
     server = status.get("web")
     if not server:
         raise Refusal("this node has no web server", subject="web", remedy="start it with raftcluster serve --web")
-    issued = control().web_token(metrics=metrics, lifetime=lifetime, desk=desk, author=author())
+    issued = core_control().web_token(metrics=metrics, lifetime=lifetime, desk=desk, author=author())
     output.result({**issued, **server}, issued["token"] if metrics else f"{server['url']}#token={issued['token']}")
     if not metrics and issued["expires"] is not None and not output.is_json():
         output.echo(f"valid until {output.moment(1000 * issued['expires'])}", err=True)
@@ -63,7 +63,7 @@ def _describe_validity(issued: WebTokenDict) -> str:
 @web.command()
 def links() -> None:
     """List the valid help desk links, without their secrets."""
-    output.result(control().desk_links(), _show_links)
+    output.result(core_control().desk_links(), _show_links)
 
 
 def _show_links(found: list[DeskLinkDict]) -> None:
@@ -79,7 +79,7 @@ def _show_links(found: list[DeskLinkDict]) -> None:
 @reason_option
 def withdraw(link_id: str, reason: str) -> None:
     """Withdraw one help desk link on all hosts. `web links` lists the ids."""
-    link = control().withdraw_desk_link(link_id, reason=reason, author=author())
+    link = core_control().withdraw_desk_link(link_id, reason=reason, author=author())
     output.result({**link, "withdrawn": True}, output.text(f"the link {link['id']} of {link['name']} is withdrawn"))
 
 
@@ -89,7 +89,7 @@ def revoke() -> None:
 
     Also withdraws all help desk links, on all hosts. To withdraw a single link, use `web withdraw`.
     """
-    answer: Any = control().revoke_web_tokens(author=author())
+    answer: Any = core_control().revoke_web_tokens(author=author())
     withdrawn = answer["links"] if answer else 0  # A node before 0.3 returns nothing.
     said = "all web tokens of this node are revoked"
     if withdrawn:

@@ -43,12 +43,12 @@ from raftcluster.errors import (
     TryAgain as TryAgain,
     Unavailable as Unavailable,
 )
-from raftcluster.internal.host import Consistency as Consistency, Host as Host
-from raftcluster.machine import ReadTables as ReadTables, StateMachine as StateMachine, Tables as Tables
-from raftcluster.migration import Migration as Migration
-from raftcluster.status import ClusterOverview as ClusterOverview, NodeStatus as NodeStatus
 
 if typing.TYPE_CHECKING:
+    from raftcluster.internal.host import Consistency as Consistency, Host as Host
+    from raftcluster.machine import ReadTables as ReadTables, StateMachine as StateMachine, Tables as Tables
+    from raftcluster.migration import Migration as Migration
+    from raftcluster.status import ClusterOverview as ClusterOverview, NodeStatus as NodeStatus
     from raftcluster.config.api import Config as Config
     from raftcluster.config.rules import RevisionMismatch as RevisionMismatch
     from raftcluster.leases.api import Leases as Leases
@@ -141,6 +141,10 @@ former_names.register()
 
 
 _LAZY_EXPORTS: typing.Final = {
+    "raftcluster.internal.host": "Consistency Host",
+    "raftcluster.machine": "ReadTables StateMachine Tables",
+    "raftcluster.migration": "Migration",
+    "raftcluster.status": "ClusterOverview NodeStatus",
     "raftcluster.assembly.client": "Client",
     "raftcluster.assembly.operations": "join rejoin request_certificate restore scrub",
     "raftcluster.consensus.pysyncobj_adapter": "ENGINE_VERSION",
@@ -198,14 +202,16 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.transport.interpreter": "set_interpreter",
 }
 """Maps each module to the public names that it defines. They are imported lazily, on first use."""
+_LAZY_MODULES: typing.Final = ("backup", "codec", "machine", "migration", "status")
+"""Modules that a program may use as attributes of the package, after only `import raftcluster`."""
 
 if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `import name as name` as public.
     __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_LAZY_EXPORTS.values()).split() + ["backup"]
 
 
 def __getattr__(name: str) -> typing.Any:
-    if name == "backup":
-        return former_names.load("raftcluster.backup")
+    if name in _LAZY_MODULES:
+        return former_names.load(f"raftcluster.{name}")
     for module, names in _LAZY_EXPORTS.items():
         if name in names.split():
             found = globals()[name] = getattr(former_names.load(module), name)

@@ -1,6 +1,6 @@
 """`Client`: the node's API for administrators, over its control socket.
 
-This is the only API through which the command line talks to a node.
+The command line talks to a node only through this class and its base classes.
 
     client = Client("/var/lib/raftcluster/control.sock")
     client.config.set("antispam/threshold", 5, reason="holiday wave")
@@ -11,11 +11,15 @@ This is the only API through which the command line talks to a node.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from dataclasses import asdict
 
 from raftcluster.calls.node_client import ANSWER_SECONDS
 from raftcluster.calls.remote_stream import AsyncRemoteIteration, RemoteIteration
 from raftcluster.codec import Value
+from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
+from raftcluster.lifecycle.backup.file import save_and_verify
 from raftcluster.mail.files import remote as files
 from raftcluster.mail.greylist import remote as greylist
 from raftcluster.mail.greylist.lists import remote as remote_lists
@@ -24,7 +28,7 @@ from raftcluster.mail.maillog import remote as maillog
 from raftcluster.mail.maillog import remote_reading
 from raftcluster.mail.maillog.remote_reading import LogCursor
 from raftcluster.mail.quarantine import remote as quarantine
-from raftcluster.server.admin import CoreClient
+from raftcluster.server.core_client import CoreClient
 
 
 class Client(CoreClient):
@@ -50,6 +54,36 @@ class Client(CoreClient):
         self.greylist = greylist.RemoteGreylist(self)
         self.maillog = maillog.RemoteMailLog(self)
         self.quarantine = quarantine.RemoteQuarantine(self)
+
+    def backup(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        local: bool = False,
+        with_mail: bool = False,
+        progress: Callable[[str], None] = lambda text: None,
+    ) -> dict[str, Value]:
+        """Write the state of the cluster to a file, and verify the file. See `Node.backup`.
+
+        Args:
+            path: The file to create. It is written by this process, not by the node.
+            local: Write the state that the node has applied, which needs no quorum.
+            with_mail: Include the held messages.
+            progress: Called with a line of text at each step.
+
+        Returns:
+            A summary of the file.
+
+        Raises:
+            Unavailable: The node disconnected during the backup. No file is left behind.
+            BackupIncomplete: No intact copy of some held messages was available. The file is written without them.
+        """
+        try:
+            return asdict(save_and_verify(path, self.stream("backup", local=local, with_mail=with_mail), progress))
+        except OutcomeUnknown as error:
+            raise Unavailable(
+                "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"
+            ) from error
 
     def logs(self, since: float | None = None, *, follow: bool = False) -> Iteration[Value]:
         """Return the mail logs of all members, merged by time, as an iterator over batches.

@@ -1,4 +1,8 @@
-"""The core's administrator-only calls, and the client that makes them over the control socket."""
+"""The calls that manage the cluster itself, and the client that makes them over the control socket.
+
+Commands such as `health` and `members` load only this client, so this module must not import the node's side of any
+feature. The administrator's calls that need one are in `core_client`.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,6 @@ import builtins
 import os
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
 from typing import Any, Final
 
 from raftcluster.calls.call import Call
@@ -19,26 +22,19 @@ from raftcluster.calls.results import (
     BackupScheduleDict,
     CertificateReportDict,
     ClusterFactsDict,
-    DeskLinkDict,
     FeatureDict,
     HierarchyDict,
     InvitationDict,
     IssuedInvitationDict,
     MemberDict,
-    RevokedLinksDict,
     TeardownProgressDict,
-    WebTokenDict,
 )
 from raftcluster.codec import Value
-from raftcluster.errors import FrameError, OutcomeUnknown, Unavailable
+from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import draws_one_id
-from raftcluster.leases.remote import RemoteLeases
-from raftcluster.lifecycle.backup.file import save_and_verify
 from raftcluster.server.access import choose_socket
-from raftcluster.server.api import NodeApi
-from raftcluster.server.web import desk_links as links
-from raftcluster.server.web import tokens as web_tokens
+from raftcluster.server.status_api import StatusApi
 from raftcluster.status import NodeStatus
 
 HOUR: Final = 3600.0
@@ -288,13 +284,12 @@ class RemoteTeardown(ApiPart):
         """Return the progress of `destroy`."""
 
 
-class CoreClient(NodeApi):
-    """The part of `Client` that works with every cluster. Each call uses its own connection."""
+class ClusterClient(StatusApi):
+    """The part of `Client` that manages the cluster itself. Each call uses its own connection."""
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
         super().__init__(path, timeout)
         self.know(CALLS)
-        self.lease = RemoteLeases(self)
         self.members = RemoteMembers(self)
         self.tokens = RemoteTokens(self)
         self.backups = RemoteBackups(self)
@@ -330,67 +325,6 @@ class CoreClient(NodeApi):
     def bury(self, tombstone: bytes) -> str:
         """Tear the node down, given a tombstone that proves that its cluster was destroyed. Return the event's id."""
 
-    @CALLS.declared("web.token", web_tokens.issue)
-    @draws_one_id
-    def web_token(
-        self, *, metrics: bool = False, desk: str | None = None, lifetime: float | None = None, author: str = ""
-    ) -> WebTokenDict:
-        """Issue a token for this node's web server. By default, it grants access to the status page and the metrics.
-
-        Args:
-            metrics: Issue a token that grants access only to `/metrics`.
-            desk: Issue a token that grants access only to the help desk, on every member. The given name is recorded as
-                the author of the holder's changes.
-            lifetime: How long the token is valid, in seconds. Defaults to 12 hours, or no expiry for a metrics token.
-            author: Who issued a help desk token, for the audit trail.
-
-        Returns:
-            The secret `token`, and when it `expires`, in seconds since the epoch or None for never. A help desk token
-            also has an `id`. If the cluster could not store it, for lack of a quorum or because of a storage error, it
-            has no `id` and only this node accepts it.
-
-        Raises:
-            Rejected: An argument is invalid, or `desk` is given in a cluster without mail.
-        """
-
-    @CALLS.declared("web.revoke", web_tokens.revoke)
-    @draws_one_id
-    def revoke_web_tokens(self, *, author: str = "") -> RevokedLinksDict:
-        """Revoke all tokens for this node's web server. This also withdraws the help desk links on all members.
-
-        Args:
-            author: Who withdrew the links, for the audit trail.
-
-        Returns:
-            The number of withdrawn `links`, or None without a quorum. In that case this node refuses the links
-            immediately, but the other members accept them until the call is retried with a quorum.
-        """
-
-    @CALLS.declared("web.links", links.listed, right="change")
-    def desk_links(self) -> list[DeskLinkDict]:
-        """Return the valid help desk links, oldest first and without their secrets.
-
-        Each link has its `id`, the holder's `name`, its `author`, and the times `issued` (in milliseconds since the
-        epoch) and `expires` (in seconds since the epoch).
-        """
-
-    @CALLS.declared("web.withdraw", links.withdraw, right="change")
-    @draws_one_id
-    def withdraw_desk_link(self, link: str, *, reason: str = "", author: str = "") -> DeskLinkDict:
-        """Withdraw one help desk link on all members.
-
-        Args:
-            link: The id of the link.
-            reason, author: Recorded in the audit trail.
-
-        Returns:
-            The link, as `desk_links` listed it.
-
-        Raises:
-            Rejected: No valid link has this id.
-            Unavailable: There is no quorum.
-        """
-
     def _every(self, every: float = 1.0) -> None:
         """Yield the node's status every `every` seconds, until the iterator is closed."""
 
@@ -398,36 +332,6 @@ class CoreClient(NodeApi):
     watch_status, awatch_status = CALLS.stream(
         "status.watch", _every, yields=Returns[NodeStatus], workers=False, right="read"
     )
-
-    def backup(
-        self,
-        path: str | os.PathLike[str],
-        *,
-        local: bool = False,
-        with_mail: bool = False,
-        progress: Callable[[str], None] = lambda text: None,
-    ) -> dict[str, Value]:
-        """Write the state of the cluster to a file, and verify the file. See `Node.backup`.
-
-        Args:
-            path: The file to create. It is written by this process, not by the node.
-            local: Write the state that the node has applied, which needs no quorum.
-            with_mail: Include the held messages.
-            progress: Called with a line of text at each step.
-
-        Returns:
-            A summary of the file.
-
-        Raises:
-            Unavailable: The node disconnected during the backup. No file is left behind.
-            BackupIncomplete: No intact copy of some held messages was available. The file is written without them.
-        """
-        try:
-            return asdict(save_and_verify(path, self.stream("backup", local=local, with_mail=with_mail), progress))
-        except OutcomeUnknown as error:
-            raise Unavailable(
-                "the node disconnected during the backup; no file is left", subject=self.path, remedy="try again"
-            ) from error
 
     def verify(
         self, *, deadline: float = limits.VERIFY_SECONDS, progress: Callable[[str], None] = lambda text: None

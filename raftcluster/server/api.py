@@ -1,4 +1,4 @@
-"""The core's calls for both workers and administrators. The calls for administrators only are in `admin`."""
+"""The core's calls for both workers and administrators. Those for administrators only: `admin` and `core_client`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raftcluster.errors import FrameError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline
 from raftcluster.internal.host import Completion, Consistency
-from raftcluster.internal.waiting.aio import AsyncIteration, Iteration, twin
+from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.lines import Lines
 from raftcluster.internal.waiting.wakes import run_blocking
@@ -29,12 +29,12 @@ from raftcluster.leases import machine as lease
 from raftcluster.leases import remote as leases
 from raftcluster.machine import ReadTables
 from raftcluster.notifications import remote as notifications
-from raftcluster.status import NodeStatus
+from raftcluster.server import status_api
 
 T = TypeVar("T")
 
 CALLS: Final = CallTable()
-SHARED_TABLES: Final = (CALLS, config.CALLS, leases.CALLS, notifications.CALLS)
+SHARED_TABLES: Final = (CALLS, status_api.CALLS, config.CALLS, leases.CALLS, notifications.CALLS)
 """The call tables of this module and of the core components that it exposes."""
 
 QUERY_READS: Final = 16_384
@@ -268,7 +268,7 @@ class RemoteObjects(ApiPart):
             lines.close()
 
 
-class NodeApi(StreamClient):
+class NodeApi(status_api.StatusApi):
     """The node's API for another process: the common base of `Client` and `Worker`."""
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:
@@ -324,12 +324,6 @@ class NodeApi(StreamClient):
         # All calls of the query share one slot, so that they do not spend its deadline queuing behind other reads.
         async with self._call_slots.take(is_local=consistency == "local", deadline=deadline) as left:
             return await _query(call, machine, read, consistency, left)
-
-    @CALLS.declared("status", workers=True, right="read")
-    def status(self) -> NodeStatus:
-        """Return the node's status, as `Node.status` does. This needs no quorum."""
-
-    astatus = twin(status)
 
 
 async def _query(

@@ -57,10 +57,11 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.former_names import load
 from raftcluster.internal.retries.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.waiting.aio import LoopThread, Mailbox, repeat, watch_loop
-from raftcluster.server import admin, api, large_frames, open_files
+from raftcluster.server import api, large_frames, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
 from raftcluster.server.config_cache import CacheKey, ConfigCache
+from raftcluster.server.core_client import CORE_TABLES
 from raftcluster.server.key_rights import KeyRights, RestrictedConfig, RestrictedOwner
 from raftcluster.server.large_frames import LargeFrame, RefusedCall
 from raftcluster.server.streams import Answer, LoopStream, ThreadStream
@@ -117,7 +118,7 @@ class OfferedCall(NamedTuple):
 
 def offered_calls(node: Any) -> dict[str, OfferedCall]:
     """Return the calls of the core and of the node's extensions, by name. Raises `Rejected` for a name used twice."""
-    offered = {call.name: OfferedCall(call, node) for table in (*api.SHARED_TABLES, admin.CALLS) for call in table}
+    offered = {call.name: OfferedCall(call, node) for table in CORE_TABLES for call in table}
     for extension in node.extensions:
         for call in extension.calls:
             if call.name in offered:

@@ -140,23 +140,16 @@ def test_cells() -> None:
     assert [output.text(cell) for cell in cells] == ["-", "yes", "1.5", "3", "01ff", "a 1", "-", "1, b", "a\\x1b[2Jé"]
 
 
-@pytest.mark.parametrize("rich", [True, False])
-def test_tables_without_a_terminal_are_never_folded(
-    rich: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_tables_are_never_folded_without_a_terminal_or_without_rich(
+    is_terminal: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if not rich:
+    if is_terminal:
+        monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
         monkeypatch.setitem(sys.modules, "rich.console", None)
     output.table(["name", "n"], [["x" * 300, 1], ["[bold]y[/bold]", 22]])
     lines = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert lines == [["name", "n"], ["x" * 300, "1"], ["[bold]y[/bold]", "22"]]
-
-
-def test_a_command_of_a_running_node_imports_nothing_of_what_makes_one() -> None:
-    """Nor what draws tables, before there is one: a command would take three times as long."""
-    slow = ["cryptography", "lmdb", "raftcluster.consensus.pysyncobj_adapter", "rich"]
-    show = f"print([each for each in {slow} if each in sys.modules])"
-    code = f"import sys, raftcluster.cli.main; {show}; import raftcluster.node.node, rich; {show}"
-    assert subprocess.check_output([sys.executable, "-c", code], text=True).splitlines() == ["[]", str(slow)]
 
 
 def test_bytes_are_hexadecimal_in_json(capsys: pytest.CaptureFixture[str]) -> None:
@@ -170,6 +163,7 @@ def test_version_and_completion() -> None:
         assert "_RAFTCLUSTER_COMPLETE" in CliRunner().invoke(main, ["completion", shell]).stdout
 
 
-def test_a_cell_is_not_markup(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_cell_is_not_markup(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     output.table(["client"], [["[bold]2001:db8:1:ab::/64"]])
     assert "[bold]2001:db8:1:ab::/64" in capsys.readouterr().out

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.cli.cluster import _show_status
+from raftcluster.cli.status import _show_status
 from raftcluster.consensus import snapshots
 from raftcluster.consensus.ports import Bounds
 from raftcluster.consensus.replica import Replica

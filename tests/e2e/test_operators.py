@@ -20,7 +20,7 @@ AS_USER = f"""
 import json, os, sys, encodings.idna, raftcluster, raftcluster.cli.variables, raftcluster.lifecycle.stopped_host
 from click.testing import CliRunner
 from raftcluster.cli.main import main
-raftcluster.Service, raftcluster.NodeHealth  # The user may not be able to read the checkout.
+raftcluster.Service, raftcluster.Client, raftcluster.NodeHealth, dict(main.commands)  # The user may not read the code.
 directory, groups, commands = json.loads(sys.argv[1])
 CliRunner().invoke(main, ["-C", directory, "status"])
 os.setgroups(groups), os.setgid({USER}), os.setuid({USER})

@@ -44,10 +44,15 @@ uses of its package."""
 CONTRACTS = tomllib.loads((checkout.ROOT / "importlinter.toml").read_text())["tool"]["importlinter"]["contracts"]
 (OWNED,) = (each["forbidden_modules"] for each in CONTRACTS if each.get("source_modules") == ["raftcluster"])
 """The packages that importlinter.toml gives an owner."""
-HOOK = "raftcluster.internal.pyinstaller_hooks.hook-raftcluster"
-"""PyInstaller reads this file. It lies in no package, so import-linter does not see it."""
+HOOKS = {f"raftcluster.internal.pyinstaller_hooks.hook-{package}" for package in ("raftcluster", "raftcluster.cli")}
+"""PyInstaller reads these files. They are not in a package, so import-linter does not see them."""
 ADAPTER = "raftcluster.consensus.pysyncobj_adapter"
-BY_NAME = ("raftcluster.internal.former_names", "raftcluster.cli.app_module", "raftcluster.testing.recipes")
+BY_NAME = (
+    "raftcluster.internal.former_names",
+    "raftcluster.cli.app_module",
+    "raftcluster.cli.command_table",
+    "raftcluster.testing.recipes",
+)
 """Modules that import others by their names: those in a table, or those of the program under test or of --app."""
 
 
@@ -94,7 +99,7 @@ def impure_imports(library: Library) -> Iterator[str]:
 def packages_without_owner(library: Library) -> Iterator[str]:
     """Find the foreign packages that no contract knows of."""
     for module, targets in library.imports.items():
-        known = {"__future__", "PyInstaller"} if module == HOOK else {"raftcluster", *OWNED, *sys.stdlib_module_names}
+        known = {"__future__", "PyInstaller"} if module in HOOKS else {"raftcluster", *OWNED, *sys.stdlib_module_names}
         for package in {target.partition(".")[0] for target in targets} - known:
             yield f"{module} imports {package}, which has no owner in importlinter.toml"
 
@@ -132,7 +137,7 @@ Check = Callable[[Library], Iterator[str]]
 
 def test_the_library_obeys_the_rules() -> None:
     library = Library(checkout.sources(*checkout.LIBRARY))
-    assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, HOOK} <= set(library.trees)
+    assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, *HOOKS} <= set(library.trees)
     checks = (impure_imports, packages_without_owner, hidden_imports, circles)
     assert [offence for check in checks for offence in check(library)] == []
 
@@ -141,7 +146,7 @@ def test_import_linter_sees_every_folder() -> None:
     """It passes over a folder that has no `__init__.py`."""
     paths = [Path(path) for path in checkout.sources(*checkout.LIBRARY)]
     unseen = [path for path in paths if not (checkout.ROOT / path.with_name("__init__.py")).exists()]
-    assert [checkout.module_name(str(path)) for path in unseen] == [HOOK]
+    assert {checkout.module_name(str(path)) for path in unseen} == HOOKS
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from pathlib import Path
 import raftcluster
 from raftcluster import Node, NodeHealth, Service
 from raftcluster.events.system_log import SystemLog
-from raftcluster.server.admin import CoreClient
+from raftcluster.server.core_client import CoreClient
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 

@@ -13,6 +13,8 @@ from tests.support.helpers import PATIENCE_SECONDS
 limits.CALL_SECONDS = PATIENCE_SECONDS  # before the functions that have it as a default are defined
 import_module("raftcluster.server.service")
 _command = import_module("raftcluster.cli.main").main
+_commands = dict(_command.commands)  # Import them all, and the client, once instead of in each fork.
+import_module("raftcluster.assembly.client")
 
 
 def main() -> None:

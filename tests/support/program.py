@@ -11,7 +11,7 @@ from raftcluster.machine import StateMachine
 from raftcluster.mail.greylist.machine.features import FEATURES as GREYLIST_FEATURES
 from raftcluster.mail.quarantine.features import FEATURES as QUARANTINE_FEATURES
 from raftcluster.node.node import CORE_TRAILS
-from raftcluster.server import admin, api
+from raftcluster.server.core_client import CORE_TABLES
 
 FEATURE_TABLES = (CONFIG_FEATURES, GREYLIST_FEATURES, QUARANTINE_FEATURES, CORE_FEATURES)
 ADDITIONS = {feature: additions for table in FEATURE_TABLES for feature, additions in table.additions.items()}
@@ -20,11 +20,7 @@ FEATURES = tuple(ADDITIONS)
 BY_DEFAULT = tuple(feature for table in FEATURE_TABLES for feature in table.by_default)
 AUDIT_TRAILS = [*CORE_TRAILS, *(trail for extension in load_mail() for trail in extension.audit_trails)]
 EVENT_KINDS = CATALOGUE | {kind.name: kind for extension in load_mail() for kind in extension.event_kinds}
-CALLS = {
-    call.name: call
-    for table in (*api.SHARED_TABLES, admin.CALLS, *(extension.calls for extension in load_mail()))
-    for call in table
-}
+CALLS = {call.name: call for table in (*CORE_TABLES, *(extension.calls for extension in load_mail())) for call in table}
 _MACHINE_CLASSES = [type(machine) for machine in MachineSet((), load_mail()).running()]
 
 

@@ -1,0 +1,102 @@
+"""Finding a command: the short help, the full help, suggestions, completion, and programs that extend the group."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import click
+import pytest
+from click.shell_completion import ShellComplete
+from click.testing import CliRunner, Result
+
+from raftcluster.cli.command_table import SECTIONS
+from raftcluster.cli.main import main
+
+NAMES = [name for section in SECTIONS.values() for name in section]
+
+
+def invoke(*words: str) -> Result:
+    return CliRunner().invoke(main, words, prog_name="raftcluster", terminal_width=80)
+
+
+def assert_exists(usage: str) -> None:
+    """Check the subcommands and options of a command line, in which capitals stand for values."""
+    command: click.Command = main
+    for word in usage.split():
+        if word.startswith("--"):
+            assert any(word in each.opts for each in command.get_params(click.Context(command))), usage
+        elif word.islower():
+            assert isinstance(command, click.Group) and word in command.commands, usage
+            command = command.commands[word]
+
+
+def test_the_help_and_the_next_prompt_fit_one_screen() -> None:
+    lines = invoke("--help").stdout.splitlines()
+    assert len(lines) <= 23 and max(map(len, lines)) <= 80
+
+
+def test_the_help_shows_the_everyday_commands_as_they_are() -> None:
+    rows = re.findall(r"^  (\S.*?)  ", invoke("--help").stdout, re.MULTILINE)
+    usages = [usage for row in rows for usage in row.split(", ")]
+    for usage in usages:
+        assert_exists(usage)
+    for wanted in ("init", "join", "serve", "status", "members remove", "members replace", "destroy", "greylist"):
+        assert any(usage.startswith(wanted) for usage in usages), wanted
+
+
+def test_the_full_help_lists_every_command_and_option() -> None:
+    text = invoke("--help-all").stdout
+    assert re.findall(r"^  ([a-z]+)  +[A-Z]", text, re.MULTILINE) == NAMES
+    assert "--dir" in text and "--version" in text
+
+
+def test_each_name_leads_to_its_command() -> None:
+    assert [command.name for command in main.commands.values()] == NAMES
+
+
+@pytest.mark.parametrize(
+    ("guess", "advice"),
+    [
+        ("remove", "members remove HOST"),
+        ("leave", "members remove HOST"),
+        ("replace", "members replace OLD NEW"),
+        ("list", "members"),
+        ("create", "init"),
+        ("start", "serve"),
+        ("teardown", "destroy --every-node"),
+        ("help", "--help-all"),
+    ],
+)
+def test_a_wrong_guess_gets_the_right_command(guess: str, advice: str) -> None:
+    done = invoke(guess, "mx3")
+    assert done.exit_code == 2 and f"`raftcluster {advice}" in done.output
+    for usage in re.findall(r"`raftcluster (.*?)`", done.output):
+        assert_exists(usage)
+
+
+def test_completion_offers_all_commands() -> None:
+    shell = ShellComplete(main, {}, "raftcluster", "_RAFTCLUSTER_COMPLETE")
+    assert [each.value for each in shell.get_completions([], "")] == NAMES
+    assert "remove" in [each.value for each in shell.get_completions(["members"], "re")]
+    shell.get_completions(["leave"], "")  # A wrong guess must not raise while the user is typing.
+
+
+@pytest.fixture
+def extended() -> Iterator[None]:
+    main.add_command(click.Command("leave", callback=lambda: click.echo("left"), help="A product's own command."))
+    yield
+    del main.commands["leave"]
+
+
+@pytest.mark.usefixtures("extended")
+def test_a_program_can_add_a_command() -> None:
+    assert invoke("leave").stdout == "left\n"
+    assert "A product's own command." in invoke("--help-all").stdout
+    assert list(main.commands.copy()) == [*NAMES, "leave"]
+
+
+def test_a_program_can_offer_the_commands_in_its_own_group() -> None:
+    product = click.Group(commands={"cluster": main, "flat": click.Group(commands=main.commands)})
+    assert CliRunner().invoke(product, ["cluster", "--help"], prog_name="gw").stdout.startswith("Usage: gw cluster ")
+    assert CliRunner().invoke(product, ["flat", "completion"]).exit_code == 0
