@@ -16,10 +16,11 @@ The contract between these modules, their users and the storage:
    poll its links.
 2. A caller's command gets an id and is retried until its result is known. It is applied at most once, as long as the
    results from that part of the log are still kept.
-3. The leader batches all queued operations into one log entry, stamps it with cluster time, and sends it to its
-   followers before it is durable on the leader's own disk. A busy leader sends it immediately only to a majority and to
-   followers with waiting callers. The other followers receive it within `limits.NOTICE_SECONDS`, or when its commit is
-   overdue: see `follower_pace`. A busy leader also waits briefly between entries, so that more operations share the
+3. The leader batches the queued operations into one log entry, up to a size limit. It stamps the entry with cluster
+   time, and sends it to its followers before it is durable on the leader's own disk. A busy leader sends it immediately
+   only to a majority and to followers with waiting callers. The other followers receive it within
+   `limits.NOTICE_SECONDS`, or when its commit is overdue: see `follower_pace`. Observers and far voters have their own
+   schedule: see `observer_pace`. A busy leader also waits briefly between entries, so that more operations share the
    next one: see `entry_pace`.
 4. Term, vote, entries and truncations reach the disk in order. A vote, a vote request and the acknowledgment of an
    entry are sent only after all preceding records are durable. Nothing else waits for a disk.

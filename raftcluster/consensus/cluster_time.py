@@ -1,9 +1,10 @@
 """Cluster time: the clock by which state machines measure delays and lifetimes. It is not any host's wall clock.
 
-Every append carries the leader's cluster time. Each node records it together with its own CLOCK_BOOTTIME, which no
-administrator can set and which keeps running while a host is suspended. The leader advances cluster time by the elapsed
-boot time, and its successor continues from the last time that it heard. Wall clocks only steer: the rate is slewed by
-at most 5% toward the lower median of a quorum's wall clocks, so no single host's wall clock decides anything.
+Once the leader knows the cluster time, every append carries it. Each node records it together with its own
+CLOCK_BOOTTIME, which no administrator can set and which keeps running while a host is suspended. The leader advances
+cluster time by the elapsed boot time, and its successor continues from the last time that it heard. Wall clocks only
+steer: the rate is slewed by at most 5% toward the lower median of a quorum's wall clocks, so no single host's wall
+clock decides anything.
 
 Stamps in the log never decrease, and a change of leader shifts them by at most one message delay:
 
@@ -87,11 +88,14 @@ class ClusterTime:
         self.can_jump: Callable[[], bool] = lambda: True
         """Returns whether cluster time may now jump forward over downtime that it has omitted so far."""
         self.believed_ms: Callable[[], float] = lambda: BELIEVED_MS
-        """Returns the maximum milliseconds by which one unconfirmed clock may advance cluster time, given the data."""
+        """Returns the maximum milliseconds by which one unconfirmed clock may advance cluster time.
+
+        The limit depends on the number of members, and on the lifetime of any irreplaceable data.
+        """
         self.has_applied_all: Callable[[], bool] = lambda: True
         """Returns True if every entry in the log has been applied."""
         self.on_held_back: Callable[[float], None] = lambda lag: None
-        """Called when a restarted leader leaves the downtime out of cluster time, with its length in milliseconds."""
+        """Called with the downtime in milliseconds when a restarted leader leaves that downtime out of cluster time."""
 
     def _elapsed(self) -> float:
         return self._boot() - self._recorded_at

@@ -1,8 +1,9 @@
 """Election rules: when a node campaigns and when it votes (Raft dissertation, sections 4.2.3 and 9.6).
 
-A node increments its term only after a majority has confirmed that it would get their votes. This is the *pre-vote*. In
+A node starts an election only after a majority has confirmed that it would get their votes. This is the *pre-vote*. In
 addition, a node grants no vote while it hears from a leader (leader stickiness). A node that was partitioned or removed
-therefore does not depose a healthy leader.
+therefore does not depose a healthy leader. Neither rule applies to an election that the leader has asked for, to hand
+over the leadership.
 
 A leader whose majority has been answering late does not count as heard. All followers detect such a leader from the
 same append, and request pre-votes simultaneously. To avoid a split vote, only the one with the longest log continues,
@@ -151,7 +152,10 @@ class Election:
         self._engine.receive(peer, message)
 
     def start_pre_vote(self) -> bool:
-        """Request pre-votes from the linked voters. Returns True if this node is a majority by itself."""
+        """Request pre-votes from the linked voters. Returns True if this node is a majority by itself.
+
+        No requests are sent if this node has just withdrawn in favor of another voter.
+        """
         self._round += 1
         self._grants = set()
         # Right after this node has withdrawn, the other voter's vote request is already in flight.

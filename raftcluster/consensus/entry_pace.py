@@ -5,8 +5,8 @@ fifty. With many concurrent callers, that cost limits throughput. A leader whose
 therefore appends one entry at a time, and waits briefly after applying each. During that wait, the callers that just
 received their answers send their next operations, which then share the next entry with those already queued.
 
-The wait is short compared with the time that an entry takes anyway. A lone caller never waits, and neither does a full
-entry.
+The wait is short compared with the time that an entry takes anyway. It never delays a full entry, and a lone caller
+does not make a leader busy.
 
 On a high-latency link an entry spends most of its time in transit, and new operations must not wait for that. The
 leader then keeps a *pipeline* of entries in flight, and spreads them evenly over the round trip.

@@ -1,9 +1,9 @@
-"""Detection of reused request ids: an id answers only for the state machine and method that it was first used for.
+"""Detection of reused request ids: an id is valid only for the state machine and method that it was first used for.
 
-The ring keeps only the result of an id, and its rows must stay identical to those that released nodes write. Each node
-therefore keeps the entries behind those results in memory, and reads an id's first use from them. It has the entries
-that it applied since startup, and those that were in its log at startup. An id from any other entry is treated as a
-retry, as released nodes treat it.
+The ring keeps only the result of an id, and its rows must stay identical to those that earlier releases write. Each
+node therefore keeps the entries behind those results in memory, and reads an id's first use from them. It has the
+entries that it applied since startup, and those that were in its log at startup, up to a total of `FIRST_USE_BYTES`. An
+id from any other entry is treated as a retry, as in earlier releases.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ID_REUSED: Final = "id-reused"
 FIRST_USE_BYTES: Final = 16 * limits.MIB
 """Maximum total size of the log entries kept in memory to detect reused request ids.
 
-It covers every result in the ring, at up to 256 bytes per command.
+This is enough for every result in the ring if the commands average at most 256 bytes.
 """
 DECODED_ENTRIES: Final = 4
 """Size of the LRU cache of decoded entries. Commands that were sent together are often retried together."""

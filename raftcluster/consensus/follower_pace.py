@@ -42,7 +42,7 @@ That many entries fit in a link's queue and in the retained log, even if they ha
 PATIENCE: Final = 2.0
 """Multiple of the usual commit latency after which a commit is overdue.
 
-The usual latency is the median over the last entries that went to all followers (see `RACE_ENTRIES`).
+The usual latency is the median over the entries of the last race (see `RACE_ENTRIES`).
 """
 SLOW_COMMIT_SECONDS: Final = limits.NOTICE_SECONDS / 4
 """Commit latency above which every entry goes to all followers immediately, since little could be batched."""

@@ -144,7 +144,7 @@ class Guard:
         self.is_awaiting_snapshot = False
         """Whether the replica must fetch the leader's snapshot. Meanwhile the node accepts heartbeats but no entries.
 
-        Only a learner may set this flag. The learner cannot catch up in the meantime, so it does not become a voter.
+        This flag may be set only on a learner, which cannot catch up in the meantime and so does not become a voter.
         """
         # (ticket, peer, message) for each message that is held until that journal ticket is durable. They are sent in
         # order, over whatever link exists by then. They may safely outlive a link, since each carries its term.
@@ -625,7 +625,7 @@ class Guard:
         return now - confirmed_by_quorum
 
     def is_waiting_for_own_disk(self) -> bool:
-        """Return True if followers that form a majority have acknowledged entries not yet durable on this leader."""
+        """Return True if a majority of the voters has acknowledged entries that are not yet durable on this leader."""
         if len(self._deferred_acks) < 2:
             return False
         engine = self._engine

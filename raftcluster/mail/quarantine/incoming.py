@@ -1,4 +1,7 @@
-"""Buffers for incoming messages. Each is read in blocks into an unnamed file, and few are in memory at a time.
+"""Buffers for incoming messages, which bound the memory that these messages use.
+
+Each message is read in blocks. A large one is spooled to an unnamed file, and is loaded only when it is its turn to be
+stored.
 
 The sender controls the number of lines, so nothing here allocates an object per line, as `split` and `re.sub` would.
 """
@@ -141,7 +144,7 @@ class IncomingMessage:
 
     @property
     def is_dropped(self) -> bool:
-        """Whether the message was dropped for exceeding its own size limit, the total limit, or the disk's capacity."""
+        """Whether the buffer was discarded, for example because of a size limit, a full disk or a write error."""
         return self._buffer.closed
 
     def append(self, part: bytes) -> None:
@@ -169,10 +172,10 @@ class IncomingMessage:
 
     @contextmanager
     def content(self) -> Iterator[bytearray]:
-        """Yield the bytes of a message that was not dropped. An empty one gets a line end, which a release needs.
+        """Yield the bytes of a message that was not dropped.
 
-        The bytearray is cleared after the `with` block, because a traceback could keep it alive until garbage
-        collection.
+        An empty message is yielded as a single CRLF, because a message without a final line end cannot be released. The
+        bytearray is cleared after the `with` block, because a traceback could keep it alive until garbage collection.
         """
         message = bytearray(self.size) if self.size else bytearray(_CRLF)
         try:

@@ -10,7 +10,7 @@ from raftcluster.internal.limits import KIB, MIB
 QUARANTINE_MESSAGES: Final = 100_000
 """Default maximum number of messages that the cluster holds."""
 QUARANTINE_BYTES: Final = 256 * MIB
-"""Maximum total size of the envelopes of all held messages. It grows if the message limit is raised."""
+"""Maximum total size of all held envelopes. It is scaled up if the message limit is raised above its default."""
 QUARANTINE_ENVELOPE_BYTES: Final = 128 * KIB
 """Maximum size of one message's envelope."""
 QUARANTINE_RECIPIENTS: Final = 1_000

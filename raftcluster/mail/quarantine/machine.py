@@ -14,7 +14,7 @@ Commands
     ["claim", id, number, node id, node name, author, ms]                               -> [token, until]
     ["claim-again", the arguments of "claim", the token of the last claim]              -> [token, until]
     ["export", id, author, node name]                                                   -> None: it only records the act
-    ["finish", id, number, token, whether it was delivered, detail, author, node name]  -> whether this is the outcome
+    ["finish", id, number, token, whether it was delivered, detail, author, node name]  -> False on a second delivery
     ["discard", id, author, node name]                                                  -> whether it was there
     ["discard-many", ids, author, node name, reason]                                    -> [discarded, claimed ids]
     ["evict", ids, node name]                                                           -> the ids that are gone
@@ -26,8 +26,8 @@ that it names. The recipient then counts as not having the message until this cl
 States of a release: held -> claimed -> delivered | failed; failed -> claimed; claimed -> claimed again once `until` has
 passed. At most one claim on a recipient is valid at any time, and each token is greater than all earlier ones. Only the
 holder of the claim may report `failed`. `delivered` is a fact, so it may be reported even while another node holds a
-later claim. No other node can claim after that, and if both delivered, `deliveries` is 2. A message outlives every
-claim on it.
+later claim. After that, only `claim-again` can claim the recipient. If both nodes delivered, `deliveries` is 2. A
+message outlives every claim on it.
 
 A full quarantine rejects new messages, unless the settings allow it to evict the oldest. A message with the default
 lifetime is held according to the `retention` setting. When that setting changes, subsequent ticks give each such
@@ -183,7 +183,10 @@ class Content(NamedTuple):
     reason: str
     """Human-readable reason why the message is held."""
     lifetime: int
-    """How long the message is held, in milliseconds from its capture."""
+    """How long the message is held, in milliseconds from its capture.
+
+    If it equals `DEFAULT_RETENTION`, the `retention` setting applies instead.
+    """
     node: str
     """The name of the capturing node."""
 
@@ -233,7 +236,7 @@ class Release(NamedTuple):
     since: int = 0
     """When the release entered this state."""
     until: int = 0
-    """When the claim expires."""
+    """When the claim expires; 0 unless the state is `claimed`."""
     claims: int = 0
     """The number of claims so far."""
     deliveries: int = 0
@@ -254,7 +257,7 @@ class HeldMessage(NamedTuple):
     delivered: int
     """The number of recipients to which the message was delivered."""
     bytes: int
-    """The size of the serialized `content`."""
+    """The size of the message's row in the `messages` table, which holds its content and its seal."""
 
     @property
     def envelope(self) -> Envelope:
@@ -263,10 +266,11 @@ class HeldMessage(NamedTuple):
 
 
 class QuarantineAct(NamedTuple):
-    """An audit trail entry ("act"): a step of a release, a discard or eviction, or a change of the settings.
+    """An audit trail entry ("act"): a step of a release, an export, a discard, an eviction, or a settings change.
 
-    A release has one entry for its claim and one for its outcome. An entry for many messages has the id of the newest,
-    and their number in `deliveries`. A change of the settings has no id, and has the changes as text in `address`.
+    A release has one entry for its claim and one for its outcome. An entry for many messages has the id of the newest
+    message in `message`, and the number of messages in `deliveries`. An entry for a settings change has no id, and has
+    the changes as text in `address`.
     """
 
     number: int
@@ -437,7 +441,7 @@ def read_release(tables: ReadTables, message: HeldMessage, number: Value) -> Rel
 
 
 def read_releases(tables: ReadTables, message: HeldMessage) -> list[Release]:
-    """Return the releases to all recipients, in their order."""
+    """Return one `Release` per recipient, in envelope order."""
     changed = {key[ID_BYTES:]: codec.unpack(row) for key, row in _release_rows(tables, message.content.id)}
     numbers = range(1, len(message.content.envelope[-1]) + 1)
     return [Release(number, *changed.get(_RECIPIENT.pack(number), ())) for number in numbers]
@@ -535,7 +539,8 @@ def _capture(tables: Tables, time: int, content: Content, seal: bytes) -> list[V
 def _lifetime(content: Content, settings: QuarantineSettings) -> int:
     """Return how long a message is held, in milliseconds.
 
-    A lifetime chosen by the application takes precedence over the settings.
+    The `retention` setting applies if the message's own lifetime equals `DEFAULT_RETENTION`. Any other lifetime takes
+    precedence over the setting.
     """
     return settings.retention * 1000 if content.lifetime == DEFAULT_RETENTION * 1000 else content.lifetime
 
@@ -570,7 +575,8 @@ def _evict(tables: Tables, time: int, idents: Sequence[bytes], node: str, limit:
 def _evict_for_host(tables: Tables, time: int, idents: Sequence[Value], node: str) -> list[Value]:
     """Evict the given messages, except those that are being released.
 
-    Return the ids of the evicted messages, and of those that were already gone.
+    Return the ids of the evicted messages, and of those that were already gone. Unless `when_full` is `evict`, nothing
+    is evicted and the list is empty.
     """
     free, claimed = _split_by_claims(tables, time, idents)
     if read_settings(tables).when_full != "evict":  # The setting changed after the host read it.

@@ -48,7 +48,7 @@ _NAME: Final = re.compile(rb"[^:\s]+")
 
 
 def with_marks_renamed(message: bytes) -> bytes:
-    """Return the message with `X-Released-` in place of the `X-` of each mark in its header."""
+    """Return the message with `X-Released-` in place of the `X-` of each mark that no signature covers."""
     header = header_of(message)
     unsigned = Counter(field[1].lower() for field in _FIELD.finditer(header)) - _signed_fields(header)
     renamed = bytearray()

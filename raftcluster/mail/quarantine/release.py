@@ -212,7 +212,8 @@ class Releaser:
     def _delivery_alone(self, message: HeldMessage) -> Deliver:
         """Return the delivery function for `release_alone`.
 
-        That is the usual one, unless it needs a host that is down. In that case this host's own is used.
+        This is the function that `release` would use, unless that function needs a host that is down. In that case, the
+        message is delivered from this host.
         """
         try:
             return self._delivery_of(message)

@@ -116,7 +116,7 @@ class RemoteQuarantine(ApiPart):
 
     @CALLS.declared("quarantine.census", _census)
     def census(self, after: str = "") -> CensusPageDict:
-        """Ask all hosts to read their files for the page of messages after the id `after`, and return the counts."""
+        """Count the copies of one page of messages, starting after the id `after`. Each host checks its own files."""
 
     @CALLS.declared("quarantine.copies", _copies, right="change")
     def copies(self, id: str) -> dict[str, str] | None:

@@ -30,7 +30,7 @@ class MessageSummary(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """A page of `Quarantine.list`, in the order of capture."""
+    """A page of `Quarantine.list`, ordered by id. An id starts with its creation time, so the oldest comes first."""
 
     messages: list[MessageSummary]
     next: str
@@ -55,7 +55,7 @@ class RecipientState(NamedTuple):
 
 
 class Details(NamedTuple):
-    """The result of `Quarantine.show`: all that is recorded about a message. Times are cluster time in milliseconds."""
+    """The result of `Quarantine.show`: a message and its recipients. Times are cluster time in milliseconds."""
 
     id: str
     captured: int

@@ -1,8 +1,8 @@
 """Quarantine capacity: the alarm as a limit approaches, its remedy, and eviction at a host's size limit.
 
-The state machine evicts automatically at the cluster's limits. Only a host knows how full its store is, so the host
-names the messages to evict. Eviction removes them from all hosts, so a host evicts nothing while it knows that another
-host has a higher limit.
+With `when_full=evict`, the state machine evicts automatically at the cluster's limits. Only a host knows how full its
+store is, so at the store's limit the host names the messages to evict. Eviction removes them from all hosts, so a host
+evicts nothing while it knows that another host has a higher limit.
 """
 
 from __future__ import annotations
@@ -116,7 +116,8 @@ class StoreRoom(Background):
     def make_room(self, needed: int, deadline: float) -> None:
         """Evict the oldest messages, if the settings allow it, until `needed` more bytes fit with some headroom.
 
-        Nothing is evicted for a message that could never fit. Raises `Unavailable` and `OutcomeUnknown`.
+        Nothing is evicted for a message that could never fit, while another host has a higher limit, or if this host
+        lacks at least half of the oldest messages. Raises `Unavailable` and `OutcomeUnknown`.
         """
         store = self._store
         if needed > store.limit or store.size + needed <= EVICTION_BEGINS * store.limit or not self._is_evicting():

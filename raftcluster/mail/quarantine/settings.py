@@ -67,7 +67,7 @@ def write_settings(tables: Tables, changes: Mapping[str, Value]) -> None:
 
 
 def check_changes(changes: Value) -> None:
-    """Raise `Rejected` unless `changes` maps names of settings to valid values, or to None."""
+    """Raise `Rejected` unless `changes` is a non-empty dict that maps names of settings to valid values or to None."""
     if type(changes) is not dict or not changes:
         raise Rejected("no setting is given", subject="settings", remedy="give one such as retention=14d")
     for name, value in changes.items():

@@ -5,7 +5,7 @@ its file must therefore not be treated as held mail that has lost its record.
 
 A mark may be missing, but it must never be wrong. It is therefore created without an fsync, but removed durably before
 the reply. A mark is a file that contains the modification time of the message's file, and it is valid only while that
-time matches. Releases before 0.5 do not know about marks, but they rewrite the message before they acknowledge it. The
+time matches. Versions before 0.5 do not know about marks, but they rewrite the message before they acknowledge it. The
 marks have their own folder, so that restoring a saved copy of the store does not bring back removed marks.
 """
 
@@ -74,9 +74,9 @@ class Unacknowledged:
             sync_directory(self._folder)
 
     def delete(self, ident: str) -> None:
-        """Delete a marked message that has no record, unless the mail server has sent it since this node started.
+        """Delete a message if it is marked, unless the mail server has sent it since this node started.
 
-        Raises storage errors.
+        Call this only for a message that has no record. Raises storage errors.
         """
         with self._lock:
             if self._is_marked(ident) and ident not in self._written:

@@ -57,7 +57,7 @@ def plan_discard(ids: Sequence[str], selected: Sequence[Mapping[str, Any]]) -> P
 def plan_release(ids: Sequence[str], selected: Sequence[Mapping[str, Any]], *, malware: bool) -> Plan:
     """Plan to release the messages with these `ids`, or else the selected ones for which a recipient is waiting.
 
-    Selected messages are ordered oldest first. Those flagged as malware are skipped unless `malware` is true.
+    The plan lists selected messages oldest first, and skips those flagged as malware unless `malware` is true.
     """
     waiting = [each for each in reversed(selected) if each["waiting"]]
     infected = {each["id"] for each in waiting if each["malware"] and not malware}
@@ -77,9 +77,9 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
 
 
 def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> float | None:
-    """Return the capture time, in milliseconds, before which a change to the `future` settings would expire mail.
+    """Return the cutoff of the `future` retention, in milliseconds: mail captured before that time would expire.
 
-    Returns None if the retention is not shortened, or if no held message is that old.
+    Returns None if the retention is not shortened, or if the first message in the list is not that old.
     """
     if future["retention"] >= present["retention"]:
         return None
@@ -91,7 +91,7 @@ def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], futu
 
 
 def messages_to_evict(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> int:
-    """Return how many held messages a change to the `future` settings would evict for exceeding their message limit.
+    """Return the number of held messages beyond the message limit of the `future` settings, which would be evicted.
 
     The result is 0 if the settings do not change, or if `when_full` will not be `evict`.
     """

@@ -24,7 +24,7 @@ from raftcluster.mail.maillog.waits import SILENCE_SECONDS, MailWait, OpenWaits,
 from raftcluster.mail.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
 
 REPORT_CLIENTS: Final = 30_000
-"""Maximum number of clients tracked for the ranking of clients that never retried their deferred mail."""
+"""Maximum number of clients tracked for the ranking of clients whose deferred mail never came back."""
 
 
 WAIT_BOUNDS: Final = (60, 300, 600, 1_800, 3_600, 14_400)

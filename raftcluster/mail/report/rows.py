@@ -38,7 +38,10 @@ class NodeRow(Counts):
 
 
 class WaitsRow(TypedDict):
-    """One bucket of the delay histogram: the number of mails delayed between the previous bound and `below` seconds."""
+    """One bucket of the delay histogram: the number of mails delayed between the previous bound and `below` seconds.
+
+    `below` is None in the last bucket, which has no upper bound.
+    """
 
     below: int | None
     mails: int
@@ -69,7 +72,7 @@ class DelayedRow(MailRow):
 
 
 class StoppedRow(MailRow):
-    """A client that never retried its deferred mail. The address fields describe its latest such mail."""
+    """A client whose mail never came back after its last deferral. The address fields describe its latest such mail."""
 
     origin: str
     mails: int

@@ -2,7 +2,7 @@
 
 The index only tells a search which messages it can skip. It is *complete* when it has as many entries as the cluster
 has records, and their sizes have the same sum. A search checks this first. While the index is incomplete, the search
-scans all ids, and reads each message that the index does not know.
+scans all ids, and reads each message that the index cannot rule out.
 
 To *follow* the cluster, the index checks the places where changes are likely: the newest ids, the oldest ids, and the
 audit trail. If it is still incomplete, it is compared with all ids, newest first, until it is complete. A *survey* is
@@ -55,7 +55,10 @@ INDEX_RETRY_SECONDS: Final = 60.0
 log = logging.getLogger("raftcluster.quarantine")
 
 _NEWEST_ROWS: Final = 200
-"""Number of newest ids that are compared each time the index catches up with the cluster."""
+"""Number of newest ids that are compared each time the index catches up with the cluster.
+
+It also limits the audit entries that are read each time, and the size of a batch of unread headers to retry.
+"""
 _STEP_ENTRIES: Final = 50_000
 """Number of entries scanned in one step of a search."""
 _STEP_IDS: Final = 200
@@ -63,7 +66,7 @@ _STEP_IDS: Final = 200
 _WAIT_SECONDS: Final = 0.2
 """How long a search waits for the index's thread before it falls back to scanning all ids."""
 _THROTTLE_SECONDS: Final = 0.002
-"""Pause between reads on the tick thread, so that mail checks take priority."""
+"""Pause between the index's batches of table reads. These run on the tick thread, where mail checks take priority."""
 
 
 class _Changes(NamedTuple):
@@ -113,7 +116,11 @@ class SearchIndex(Background):
                 file.close()
 
     def catch_up(self) -> bool:
-        """Update the index with the latest changes, and return whether it now has an entry for every record."""
+        """Update the index with the latest changes, and return whether it now has an entry for every record.
+
+        Returns False without updating if the index has not finished its first survey, or stays busy for
+        `_WAIT_SECONDS`.
+        """
         file = self._file
         if file is None or not self._is_surveyed or not self._changing.acquire(timeout=_WAIT_SECONDS):
             return False
@@ -125,7 +132,7 @@ class SearchIndex(Background):
             self._changing.release()
 
     def step(self, terms: Terms, stop: bytes) -> SearchStep | None:
-        """Return the next messages before `stop` that may match a search, or None if the index failed.
+        """Return the next messages before `stop` that may match a search, or None if the index failed or is not ready.
 
         The result is exhaustive only if `catch_up` has just returned True.
         """

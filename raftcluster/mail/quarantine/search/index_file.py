@@ -49,7 +49,7 @@ class IndexEntry(NamedTuple):
     size: int
     """The size of the message's record, as the cluster counts it."""
     is_read: int
-    """1 if the header was read, 0 if this host did not have the message or could not read it."""
+    """0 if this host did not have the message or could not read it. 1 if the header was read or is no longer needed."""
     senders: bytes
     recipients: bytes
     subject: bytes
@@ -65,7 +65,7 @@ class IndexFile:
     """The database of index entries. Thread-safe. The methods may raise `sqlite3.Error` and `OSError`."""
 
     def __init__(self, folder: Path) -> None:
-        """Open the file in `folder`, or create both so that only the node's user can read them."""
+        """Open the index in `folder`. A missing folder or file is created, readable only by the node's user."""
         folder.mkdir(mode=0o700, exist_ok=True)
         (folder / _NAME).touch(mode=0o600)  # SQLite gives its journal the same mode.
         self._lock = threading.RLock()

@@ -85,7 +85,7 @@ def to_terms(
 
 
 def sender_spellings(envelope: Envelope, from_header: str) -> list[str]:
-    """Return a sender's searchable strings: the From header, and the addresses in it and in the envelope."""
+    """Return a sender's searchable strings: the From header, the addresses in it, and the envelope sender."""
     addresses = [_text(envelope.sender), *(word for word in _AROUND_ADDRESS.split(from_header) if "@" in word)]
     return [from_header, *(spelling for address in addresses for spelling in forms_of(address))]
 

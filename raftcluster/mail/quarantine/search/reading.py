@@ -94,8 +94,11 @@ def read_next_to_expire(tables: ReadTables) -> MessageState | None:
 def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes, bool]:
     """Skip up to `STATE_ROWS` messages after the id `after` that were captured before `since`.
 
-    Returns the last id that was skipped, and whether a later message or the end was reached. No record is read. An id's
-    timestamp is no substitute for the capture time: it can be days older if Postfix had to retry.
+    Returns the last id that was skipped (`after` if none was), and whether skipping is finished. It is finished at the
+    first message that was captured at or after `since`, or at the end of the table.
+
+    Only the `states` table is read. An id's timestamp is no substitute for the capture time: it can be days older if
+    Postfix had to retry.
     """
     rows = tables.scan(STATES, after + b"\0" if after else b"", limit=STATE_ROWS)
     for ident, row in rows:
@@ -108,7 +111,7 @@ def skip_earlier(tables: ReadTables, after: bytes, since: float) -> tuple[bytes,
 def read_beginning(open_message: OpenMessage | None, content: Content) -> bytes | None:
     """Return the first `QUARANTINE_HEADER_BYTES` of a message, or None if this host cannot read them.
 
-    A message that is no longer than that is checked against its digest.
+    A message that fits in that size is checked against its digest, and a mismatch also returns None.
     """
     if open_message is None:
         return None

@@ -70,7 +70,7 @@ class FoundMessage(NamedTuple):
     """The From header as a mail client shows it. It is empty if this host cannot read the message."""
     subject: str
     why: str
-    """Why the message is held: the most severe field written by a filter, or else the application's reason."""
+    """Why the message is held: the most severe field written by a filter, or else the application's reason, if any."""
     malware: bool | None
     """Whether a filter flagged the message as malware, or None if unknown. `Quarantine.is_malware` is definitive."""
 
