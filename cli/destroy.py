@@ -1,4 +1,4 @@
-"""`raftcluster destroy`: destroys the cluster, and reports progress until this node is completely removed."""
+"""`raftcluster destroy`: destroys the cluster or this host's node, and waits until the node is completely removed."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from raftcluster.lifecycle import teardown_watch
 @click.command(cls=Command)
 @click.option("--confirm", metavar="NAME", help="Name of the cluster, as confirmation. [default: prompt]")
 @click.option("--every-node", is_flag=True, help="Required if there are other members: their data is deleted too.")
+@click.option("--this-host", is_flag=True, help="Delete only this host's node: removed, stopped or without a quorum.")
 @click.option("--keep-software", is_flag=True, help="Keep the program that `push` or `setup` installed.")
 @click.option("--dry-run", is_flag=True, help="Print the steps for each node and change nothing.")
 @click.option(
@@ -32,19 +33,30 @@ from raftcluster.lifecycle import teardown_watch
 def destroy(
     confirm: str | None,
     every_node: bool,
+    this_host: bool,
     keep_software: bool,
     dry_run: bool,
     tombstone: BinaryIO | None,
     reason: str,
 ) -> None:
-    """Destroy the cluster and delete the data of all nodes.
+    """Destroy the cluster and delete the data of all nodes, or only that of this host.
 
     Also deletes held mail and firewall rules, and uninstalls raftcluster where it was installed by `push`. The shared
     tables are left in place, so that mail keeps flowing.
 
     Before anything is deleted, a majority of the voters signs a proof of the destruction, called the tombstone. A
     member that is down deletes its data when it comes back and receives the tombstone from another host.
+
+    With --this-host, the cluster and the other hosts are not affected. The command refuses a working member: run
+    `raftcluster members remove` first. If either form is interrupted, run it again.
     """
+    if this_host:
+        if every_node or tombstone is not None:
+            raise click.UsageError("--this-host cannot be combined with --every-node or --tombstone")
+        from raftcluster.cli.this_host import destroy_this_host  # Slow: imports parts of a node.
+
+        destroy_this_host(confirm, keep_software=keep_software, dry_run=dry_run, reason=reason)
+        return
     if tombstone is not None:
         event_id = _apply_tombstone(
             read_limited(tombstone, limits.CARRIED_BYTES, "specify the tombstone file that `destroy` saved")

@@ -97,7 +97,8 @@ def remove(name: str, force: bool, reason: str) -> None:
     other running members would have no quorum, or if the member is running and has the only copies of held messages.
     """
     removed = control().members.remove(name, reason=reason, author=author(), force=force)
-    output.result(removed, f"removed {removed['name']}")
+    hint = f"to delete its data, keys and firewall rules, run on {removed['name']}: raftcluster destroy --this-host"
+    output.result(removed, f"removed {removed['name']}\n{hint}")
 
 
 @members.command()

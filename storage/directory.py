@@ -41,6 +41,7 @@ from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, Sto
 from raftcluster.internal import failpoints
 from raftcluster.internal.system import forks
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
+from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, own_names
 
 VERSION: Final = "raftcluster-data 2"
@@ -49,6 +50,10 @@ EVENTS: Final = "events.log"
 BEFORE: Final = "before.json"
 DESTROYED: Final = "destroyed"
 """Name of the folder for the records of destroyed clusters. `archive` returns its location."""
+REMOVED: Final = "REMOVED"
+"""Name of the file that a node writes when it learns that it was removed from its cluster."""
+TEARDOWN_MARKER: Final = "DESTROYED"
+"""Name of the file that exists from the start of a node's teardown to its end."""
 
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
 _LEFTOVER_NAMES: Final = {
@@ -148,6 +153,9 @@ class DataDirectory:
         """
         root = Path(path)
         with refusals(root):
+            if exists(root / TEARDOWN_MARKER):  # The next start would delete the new node.
+                text = f"the node in {root} was destroyed, but its teardown has not finished"
+                raise StorageRefusal(text, subject=str(root), remedy=f"run {this_host_command(root)}")
             if not exists(root / "VERSION"):
                 return cls.create(root)
             directory = cls.open(root)
@@ -312,7 +320,17 @@ def _is_new(root: Path) -> bool:
 
 
 def _exists_error(root: Path) -> StorageRefusal:
-    return StorageRefusal(f"{root} is already a data directory", subject=str(root), remedy="open it, or choose another")
+    text = f"{root} is already a data directory"
+    remedy = f"start its node, choose another directory, or delete the node with {this_host_command(root)}"
+    if knows_removal(root):
+        text += ", and its node was removed from its cluster"
+        remedy = f"delete that node with {this_host_command(root)}, and try again"
+    return StorageRefusal(text, subject=str(root), remedy=remedy)
+
+
+def knows_removal(root: Path) -> bool:
+    """Return True if the node in `root` has learned that it was removed. A node that was down may not know yet."""
+    return os.path.exists(root / REMOVED)
 
 
 def files_below(folder: Path) -> list[Path]:

@@ -71,7 +71,7 @@ RELEASES: Final = (
     Additions(
         "0.6", minor=5, calls=["config.unregister", "greylist.count_undecided", "maillog.count_dropped"], arguments={}
     ),
-    Additions("0.7", minor=6, calls=[], arguments={"logs.lines": ["own_only"]}),
+    Additions("0.7", minor=6, calls=["teardown.destroy_this_host"], arguments={"logs.lines": ["own_only"]}),
 )
 MINOR: Final = RELEASES[-1].minor
 

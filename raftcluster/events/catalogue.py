@@ -457,6 +457,13 @@ CATALOGUE: Final = {
             "These members had not confirmed the destruction. They remove themselves when they return.",
         ),
         EventKind(
+            "5d0c7a1e-8f43-4b6a-9c27-3e91b4d6f058",
+            "node-destroyed",
+            "warning",
+            "this node is being destroyed by {author} (event {event_id}, reason: {reason})",
+            "`raftcluster destroy --this-host` deletes this node. The other hosts are not affected.",
+        ),
+        EventKind(
             "1e0d15b2-4522-4bba-b74f-bed13e7dafcb",
             "teardown-step",
             "info",

@@ -2,19 +2,22 @@
 
 `ClusterDestruction` plans and commits the destruction on a running node, and `finish` completes it on a stopped one.
 The steps in between are in `membership.teardown`: `destruction` collects the signatures for the `tombstone`, and
-`destruction_recorder` records it and marks the data directory.
+`destruction_recorder` records it and marks the data directory. The teardown of a single host skips those steps, and
+starts with `mark_this_host`.
 """
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import os
 import threading
+import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Refusal, Rejected, Unavailable
@@ -26,17 +29,21 @@ from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.host import Host
-from raftcluster.internal.system.file_status import is_file, tree_without_links
+from raftcluster.internal.system.file_status import exists, is_file, tree_without_links
+from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.api import administer, facts_of, read
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
-from raftcluster.membership.trust.manifests import majority
+from raftcluster.membership.trust.manifests import is_endorsed, majority
 from raftcluster.storage.directory import DataDirectory, archive, refusals
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import Stream
@@ -52,6 +59,9 @@ UNREACHED: Final = (
     "is down: when it returns it asks the other hosts for the tombstone and does all of this automatically; "
     "or hand it the file: raftcluster destroy --tombstone FILE"
 )
+QUORUM_SECONDS: Final = 5.0
+"""How long a node must be without a quorum before it may be torn down alone. Covers an election, or a restart."""
+_POLL_SECONDS: Final = 0.1
 
 
 class ClusterDestruction:
@@ -65,15 +75,22 @@ class ClusterDestruction:
         host: Host,
         directory: DataDirectory,
         open_stream: Callable[[str, str], Stream],
-        outlet: SystemLog,
+        recorder: Recorder,
         quorum: Callable[[], Quorum],
+        on_destroyed: Callable[[], None],
         notes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        """Connect to the node. `notes` returns the notes that the node's extensions have for the operator."""
+        """Connect to the node.
+
+        `on_destroyed` must close the node and remove its data, from another thread. `notes` returns the notes that the
+        node's extensions have for the operator.
+        """
         self._host = host
         self._directory = directory
         self._open_stream = open_stream
-        self._outlet = outlet
+        self._recorder = recorder
+        self._on_destroyed = on_destroyed
+        self._marking = threading.Lock()
         self._quorum = quorum
         self._notes = notes
 
@@ -89,23 +106,95 @@ class ClusterDestruction:
 
         Raises:
             Rejected: The cluster has a different name, or there are other members and `every_node` is not set. Also
-                raised if one of two voters has given up its vote, and so could not sign (code `endorsement-needed`).
+                raised if too few of the members that must sign the tombstone are up (code `endorsement-needed`).
         """
+        view = read(self._host)
+        if view.destruction is not None and confirm == facts_of(view).name:
+            return view.destruction.event_id  # The other members may be gone by now, so do not ask for a quorum.
         self._check_signers()
         command = ["destroy", str(uuid.uuid4()), confirm, every_node, reason, keep_software]
         return str(administer(self._host, command, author, reason))
 
     def _check_signers(self) -> None:
         view = read(self._host)
-        if view.destruction is None:
-            check_nobody_away(view, self._quorum(), "the tombstone")
+        if view.destruction is not None:
+            return
+        quorum = self._quorum()
+        check_nobody_away(view, quorum, "the tombstone")
+        # The chain may still name a voter that was just removed, so a quorum can commit a decision that it cannot sign.
+        if quorum.has_quorum() and view.head is not None and not self._can_sign(view):
+            absent = view.chain_voters().keys() - quorum.up
+            down = sorted(each.name for each in view.live().values() if each.node_id in absent)
+            raise rejected(
+                "endorsement-needed",
+                f"too few members are up to sign the tombstone; down: {', '.join(down)}",
+                subject=facts_of(view).name,
+                remedy=UNSIGNED_REMEDY,
+            )
+
+    def destroy_this_host(
+        self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
+    ) -> str:
+        """Stop this node and remove its data, without involving the other members. Return the id of the event.
+
+        The call returns once the teardown has started. With `dry_run`, it only checks that the node is not a working
+        member, and returns "".
+
+        Raises:
+            Rejected: The node is a working member (code `working-member`), or `confirm` is not the cluster's name.
+        """
+        node = self._directory.read_node()
+        if not dry_run:
+            check_confirmed(node, confirm)
+        self._check_not_working(node)
+        if dry_run:
+            return ""
+        with self._marking:
+            if marked := cleanup.find_marker(self._directory.path):
+                return marked.event_id
+            event_id = mark_this_host(self._directory, node, self._recorder, confirm, keep_software, reason, author)
+        log.warning("destroy --this-host: stopping this node and removing its data")
+        self._on_destroyed()
+        return event_id
+
+    def _check_not_working(self, node: Mapping[str, Any]) -> None:
+        """Raise `Rejected` if this node is a member of a cluster that has a quorum."""
+        view = self._view_with_quorum()
+        if view is None or self._host.id not in view.live():
+            return
+        name = view.live()[self._host.id].name
+        remedy = f"run raftcluster members remove {name} first"
+        if view.destruction is not None:
+            if not self._can_sign(view):
+                return
+            remedy = "the cluster is being destroyed, including this host: run raftcluster destroy to wait for that"
+        elif len(view.live()) == 1:
+            remedy = "it is the only member: run raftcluster destroy without --this-host"
+        text = f"{name} is a working member of cluster {node['cluster']}"
+        raise rejected("working-member", text, subject=name, remedy=remedy)
+
+    def _view_with_quorum(self) -> ClusterView | None:
+        """Return the cluster's tables, or None if this node reaches no quorum within `QUORUM_SECONDS`."""
+        end = time.monotonic() + QUORUM_SECONDS
+        while (left := end - time.monotonic()) > 0:
+            try:
+                return self._host.query("cluster", ClusterView.read, consistency="linearizable", deadline=left)
+            except Unavailable:
+                threading.Event().wait(_POLL_SECONDS)
+        # A member that is still catching up cannot read either, but it has links.
+        return read(self._host) if self._quorum().has_quorum() else None
+
+    def _can_sign(self, view: ClusterView) -> bool:
+        """Return True if a majority of the tombstone's signers is up or has already signed."""
+        signed = view.destruction.signatures if view.destruction else {}
+        return is_endorsed(view.chain_voters(), {*self._quorum().up, *signed})
 
     def plan(self, *, keep_software: bool = False) -> list[dict[str, Value]]:
         """Return each node's teardown plan, without changing anything.
 
         Each plan has the keys "node", "node_id", "reached" and "steps", with the steps in order.
 
-        Like `destroy`, raises `Rejected` while one of two voters has given up its vote.
+        Like `destroy`, raises `Rejected` if too few members are up to sign the tombstone.
         """
         self._check_signers()
         rows: list[dict[str, Value]] = []
@@ -139,27 +228,12 @@ class ClusterDestruction:
     def steps(self, keep_software: bool = False) -> list[str]:
         """Return this node's teardown plan as a list of human-readable steps."""
         directory = self._directory
-        node = self._directory.read_node()
-        kept = archive(directory.path)
-        before = directory.read_before()
-        table = table_name(node["node_id"])
-        system = self._outlet.system()
-        mark = Mark.of_node(directory.path, node).file
+        system = self._recorder.outlet.system()
         return [
             f"record the event cluster-destroyed in {directory.events}" + (f" and {system}" if system else ""),
-            f"keep the tombstone and the events in {kept}",
+            f"keep the tombstone and the events in {archive(directory.path)}",
             "stop the node",
-            f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete",
-            *([f"remove {mark}"] if os.path.lexists(mark) else []),
-            *(
-                f"remove {each} ({_size(each)})"
-                for each in sorted(directory.path.iterdir())
-                if each != kept and each.name not in SYSTEM_NAMES
-            ),
-            f"leave {directory.path} as it was: empty"
-            if before.get("existed")
-            else f"remove {' and '.join([str(directory.path), *before.get('made', [])])}",
-            *installed_software.steps(installed_software.here(), directory.path, keep_software),
+            *removal_steps(directory.path, directory.read_node(), keep_software),
             *self._notes(),
         ]
 
@@ -199,6 +273,57 @@ class ClusterDestruction:
         raise Rejected("unsupported request", subject=stream.address)
 
 
+def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> list[str]:
+    """Describe what `finish` does with the node in `path`. `node` is the content of its node.json."""
+    mark = Mark.of_node(path, node).file
+    table = table_name(node["node_id"])
+    steps = [f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete"]
+    if os.path.lexists(mark):
+        steps.append(f"remove {mark}")
+    if marked := cleanup.find_marker(path):
+        before = marked.before
+    elif exists(path / "VERSION"):
+        before = DataDirectory.look(path).read_before()
+    else:
+        return steps
+    entries = [each for each in sorted(path.iterdir()) if each != archive(path) and each.name not in SYSTEM_NAMES]
+    return [
+        *steps,
+        *(f"remove {each} ({_size(each)})" for each in entries),
+        f"leave {path} as it was: empty"
+        if before.get("existed")
+        else f"remove {' and '.join([str(path), *before.get('made', [])])}",
+        *installed_software.steps(installed_software.here(), path, keep_software),
+    ]
+
+
+def check_confirmed(node: Mapping[str, Any], confirm: str) -> None:
+    """Raise `Rejected` unless `confirm` is the name of the node's cluster, or that name is unknown."""
+    if node["cluster"] not in ("", confirm):
+        text = f"to destroy the node on this host, confirm with the name of its cluster, not {confirm!a}"
+        raise rejected("not-confirmed", text, subject=confirm)
+
+
+def mark_this_host(
+    directory: DataDirectory,
+    node: Mapping[str, Any],
+    recorder: Recorder,
+    confirm: str,
+    keep_software: bool,
+    reason: str,
+    author: str,
+) -> str:
+    """Commit to the teardown of this host alone, and return the id of its event. The directory must be locked.
+
+    There is no tombstone, because another host would take one as proof that the whole cluster was destroyed.
+    """
+    check_confirmed(node, confirm)
+    event_id = str(uuid.uuid4())
+    recorder.note("node-destroyed", event_id=event_id, author=author, reason=reason)
+    cleanup.mark(directory, event_id, "" if keep_software else installed_software.prefix_for(directory.path), node)
+    return event_id
+
+
 def start_teardown(work: Callable[[], None]) -> None:
     """Run `work` on a non-daemon thread, so that the process waits for it before exiting.
 
@@ -216,13 +341,29 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
     """Complete the teardown of a node whose directory is marked as destroyed.
 
     This removes the node's firewall table, its membership mark (see `forming.mark`), its data, and the directory. Safe
-    to retry after an interruption or an error.
+    to retry after an interruption or an error. Does nothing if the directory is not marked.
 
     Raises:
         Refusal: The firewall table or a file cannot be removed, and the directory stays marked. If only the firewall
             table is affected, the data is still removed.
     """
-    marked = cleanup.read_marker(path)
+    with ExitStack() as locked:
+        # The node and any number of commands may get here together. The file LOCK is among those to be removed, so
+        # they take turns by locking the directory itself.
+        with refusals(Path(path)):
+            try:
+                descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            except FileNotFoundError:
+                return
+            locked.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        if marked := cleanup.find_marker(path):
+            _finish_locked(path, marked, outlet, nft)
+
+
+def _finish_locked(
+    path: str | os.PathLike[str], marked: cleanup.TeardownMarker, outlet: SystemLog | None, nft: Nft | None
+) -> None:
     if marked.software and cleanup.is_wiped(path):
         return
     node = dict(marked.node)
@@ -256,7 +397,8 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
     except PermissionError as error:
         raise MissingPrivilege(f"{path}: {error.strerror}", subject=str(path), remedy="run as its owner") from error
     except OSError as error:
-        raise Refusal(f"{path}: {error}", subject=str(path), remedy="fix that, then start the node again") from error
+        retry = this_host_command(path)
+        raise Refusal(f"{path}: {error}", subject=str(path), remedy=f"fix that, then run {retry}") from error
     finally:
         recorder.close()
 
@@ -266,7 +408,7 @@ def refuse_destroyed(path: str | os.PathLike[str], outlet: SystemLog | None, nft
     if cleanup.is_marked(path):
         finish(path, outlet=outlet, nft=nft)
         raise Refusal(
-            f"the cluster of {path} was destroyed; what was left of it here has been removed",
+            f"the node in {path} was destroyed; what was left of it has been removed",
             subject=str(path),
             remedy="raftcluster init or join creates a new one",
         )
@@ -295,8 +437,8 @@ def bury(
         StorageRefusal: The directory is in use by a process, or is not a data directory.
         Refusal: The firewall table or a file cannot be removed, or the disk failed. Fix that, and call again.
     """
-    if cleanup.is_marked(path):
-        event_id = cleanup.read_marker(path).event_id
+    if marked := cleanup.find_marker(path):
+        event_id = marked.event_id
     else:
         with DataDirectory.open(path) as directory:
             node = directory.read_node()
@@ -314,11 +456,16 @@ def bury(
                     raise Refusal(
                         f"{path}: {error}", subject=str(path), remedy="repair the disk, then try again"
                     ) from error
+    finish_stopped(path, outlet=outlet, nft=nft)
+    return event_id
+
+
+def finish_stopped(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
+    """Like `finish`, but also remove the software, as the supervisor of a running node would."""
     finish(path, outlet=outlet, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
     if os.geteuid() == 0 and cleanup.is_marked(path) and (prefix := installed_software.prefix_for(path)):
         installed_software.remove(prefix)
-    return event_id
 
 
 def _size(path: Path) -> str:

@@ -28,11 +28,10 @@ from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, re
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.service_file import service_setting
-from raftcluster.membership.reconciliation.reconciler import REMOVED
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
 from raftcluster.membership.reporting.stored_situation import stored_launcher, stored_step
 from raftcluster.storage import disk
-from raftcluster.storage.directory import DataDirectory, check_version
+from raftcluster.storage.directory import DataDirectory, check_version, knows_removal
 from raftcluster.transport import sockets
 
 SYSTEMD_TIMEOUT: Final = 1.0
@@ -81,7 +80,7 @@ def step_instead_of_start(
     That is the case if it was removed, is seriously damaged, or was excluded after a rollback. `node` is the content of
     node.json. `examination` is None if the directory could not be examined.
     """
-    if exists(directory.path / REMOVED):
+    if knows_removal(directory.path):
         return stored_step(directory, node, MemberStanding.REMOVED, ask=True)
     if examination and examination.faults.keys() - _OPTIONAL_PARTS.keys():
         return _after_damage(directory, node, examination)
@@ -259,11 +258,16 @@ def _output_of(*command: str) -> str:
     return done.stdout.strip()
 
 
+def existing_marks(path: Path) -> list[Mark]:
+    """Return the marks of the data directory that exist, for a host that has no node.json to name their folder."""
+    folders = (_setting(path, "marks") or None, MARKS)
+    return [mark for folder in folders if os.path.exists((mark := Mark(path, folder)).file)]
+
+
 def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
     """Return the step for a host whose data directory is missing or has no node.json."""
     me = launcher.me
-    folders = (_setting(path, "marks") or None, MARKS)
-    marks = [mark for folder in folders if os.path.exists((mark := Mark(path, folder)).file)]
+    marks = existing_marks(path)
     missing = [volumes.unmounted_volume(path), *(mark.unmounted_volume() for mark in marks)]
     if volume := next(filter(None, missing), ""):
         line = f"mount {shlex.quote(volume)}"

@@ -15,6 +15,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.events.log import read_events
 from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.launcher import lock_holder, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.membership.teardown.cleanup import MARKER
 from raftcluster.storage.directory import DESTROYED
@@ -23,6 +24,8 @@ POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
 TEARDOWN_SECONDS: Final = 90.0
 """Timeout for the teardown, which takes a few seconds, or ten if a member is down."""
+STOP_SECONDS: Final = 15.0
+"""Timeout for a node to stop once it has learned of its removal, or has begun its teardown."""
 SOFTWARE_SECONDS: Final = 20.0
 """Timeout for removing the installed software, which takes about a second."""
 
@@ -58,6 +61,13 @@ def follow(
     )
 
 
+def wait_until_unlocked(directory: Path) -> None:
+    """Wait for a node that is stopping to unlock its directory. Return after `STOP_SECONDS` in any case."""
+    end = time.monotonic() + STOP_SECONDS
+    while lock_holder(directory) and time.monotonic() < end:
+        threading.Event().wait(POLL_SECONDS)
+
+
 def wait_until_removed(directory: Path) -> bool:
     """Wait until nothing of the node is left. Return False if its data is gone but its software was not removed.
 
@@ -75,7 +85,7 @@ def wait_until_removed(directory: Path) -> bool:
             return False
     if exists(marker):
         raise Rejected(
-            f"{directory} is not removed yet", subject=str(directory), remedy="see the node's log; start it to continue"
+            f"{directory} is not removed yet", subject=str(directory), remedy=f"run {this_host_command(directory)}"
         )
     return True
 

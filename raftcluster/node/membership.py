@@ -97,7 +97,9 @@ class NodeMembership:
             voters.confirm_clock,
         )
         self.tokens = Tokens(host)
-        self.destruction = ClusterDestruction(host, directory, mesh.open_stream, outlet, voters.quorum, destroy_notes)
+        self.destruction = ClusterDestruction(
+            host, directory, mesh.open_stream, storage.recorder, voters.quorum, on_destroyed, destroy_notes
+        )
 
         # The components that handle join requests.
         self._inviter = Inviter(host, facts["cluster"], roster, lambda: self.members, mesh) if roster else None

@@ -283,6 +283,12 @@ class RemoteTeardown(ApiPart):
     def progress(self) -> TeardownProgressDict:
         """Return the progress of `destroy`."""
 
+    @CALLS.declared("teardown.destroy_this_host")
+    def destroy_this_host(
+        self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
+    ) -> str:
+        """Start the teardown of this node alone, unless it is a working member. Return the id of the event."""
+
 
 class ClusterClient(StatusApi):
     """The part of `Client` that manages the cluster itself. Each call uses its own connection."""

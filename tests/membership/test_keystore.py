@@ -246,8 +246,7 @@ DAMAGED = [b"", b"{", b"[]", b"{}", b"\xff", b"[" * 100_000, b'{"token": 1, "nod
 def test_a_marker_that_is_damaged_is_named_and_nothing_is_removed(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "mx1"
     init(path)
-    with pytest.raises(StorageRefusal, match="is not marked"):
-        finish(path)
+    finish(path)  # Without a marker, it does nothing.
     (path / cleanup.MARKER).write_bytes(content)
     with pytest.raises(StorageFailed, match="DESTROYED is damaged"):
         finish(path)

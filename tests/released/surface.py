@@ -122,6 +122,7 @@ UNDOCUMENTED = """
     node.own_vote raftcluster.extension.Call.draws_id raftcluster.extension.Call.restrict node.config.worker_problems
     node.greylist.lists.use_delimiters node.quarantine.delivery_for node.supervision
     raftcluster.extension.Call.is_brief node.has_app
+    node.teardown.destroy_this_host client.teardown.destroy_this_host
 """.split()
 """Names and fields of results that only the library itself uses. No release records them, so they may change."""
 OF_ENUMS = {"raftcluster.discovery.candidate.Reach.__init__", "raftcluster.discovery.candidate.State.__init__"}

@@ -103,7 +103,7 @@ class Launcher:
         return [self.stop(host), self.run_offline(host, *arguments), self.start(host)]
 
     def how_to(self, action: StepAction) -> str:
-        """Return instructions to "start" or "restart" this host's node, for the end of a message."""
+        """Return instructions to "start", "stop" or "restart" this host's node, for the end of a message."""
         command = self.start(self.me) if action == "start" else self._control(self.me, action)
         return f"{action} it with: {command.line}" if command.line else command.text
 
@@ -112,6 +112,11 @@ class Launcher:
         if self.has_service:
             return HostCommand(host, action, "", usual, usual)
         return HostCommand(host, action, f"{action} the node", "", usual)
+
+
+def this_host_command(directory: str | os.PathLike[str]) -> str:
+    """Return the shell command that deletes the node in `directory`."""
+    return Launcher(directory=os.path.abspath(directory)).run("", "destroy", "--this-host").line
 
 
 def lock_holder(directory: Path) -> int | None:

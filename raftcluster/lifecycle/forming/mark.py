@@ -48,6 +48,10 @@ class Mark:
         folder = node.get(_FOLDER)
         return cls(path, folder if isinstance(folder, str) else None)
 
+    def node_fields(self) -> dict[str, Any]:
+        """Return the fields of node.json from which `of_node` finds this mark."""
+        return {_FOLDER: self._folder}
+
     def write(self) -> None:
         """Write the mark for a node that is about to start.
 
@@ -58,7 +62,7 @@ class Mark:
             with DataDirectory.open(self._directory) as directory:
                 node = directory.read_node()
                 if node.get(_FOLDER) != self._folder:
-                    directory.update_node(**{_FOLDER: self._folder})
+                    directory.update_node(**self.node_fields())
         except RaftclusterError:  # Opening the node reports what is wrong with its directory.
             return
         content = {"cluster": node["cluster"], "directory": str(self._directory), "volume": self._volume()}

@@ -32,6 +32,13 @@ _NAMES_PER_STEP: Final = 5_000
 """Number of directory entries read in one step."""
 
 
+def count_messages(folder: Path) -> int:
+    """Count the message files in `folder`, which need not exist. Raises storage errors."""
+    with refusals(folder), suppress(FileNotFoundError), os.scandir(folder) as entries:
+        return sum(bool(_ID.fullmatch(entry.name)) for entry in entries)
+    return 0
+
+
 class MessageStore:
     """A folder of messages with a size limit. Thread-safe.
 

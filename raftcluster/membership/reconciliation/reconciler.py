@@ -23,6 +23,7 @@ from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.reconciliation import actions
 from raftcluster.membership.reconciliation.actions import Action, NodeState
@@ -36,7 +37,7 @@ from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.trust import endorsement
 from raftcluster.membership.trust.keystore import Keystore
-from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.directory import REMOVED, DataDirectory, knows_removal
 from raftcluster.transport.certificates import fingerprint, validity
 from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
@@ -66,8 +67,6 @@ The node then asks less often, because the members record every refusal.
 """
 GENESIS: Final = "genesis"
 """File in the founder's data directory that contains the cluster's first command."""
-REMOVED: Final = "REMOVED"
-"""Marker file in the data directory of a removed node."""
 OVERTAKEN: Final = frozenset(
     [
         "minted-already",
@@ -626,9 +625,10 @@ def mark_removed(directory: DataDirectory) -> None:
 
 def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
     """Raise `Removed` if the directory is marked as that of a removed node. `node` is the content of node.json."""
-    if exists(directory.path / REMOVED):
+    if knows_removal(directory.path):
         raise Removed(
             f"{node['name']} was removed from cluster {node['cluster']}",
             subject=str(node["name"]),
-            remedy=f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
+            remedy=f"to delete this node, run {this_host_command(directory.path)}; "
+            f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
         )

@@ -13,6 +13,8 @@ If `push` installed the software for this node, the marker is kept and step 5 is
 
 Steps 1 and 2 are in `destruction_recorder`. After a crash, the next start or `finish` resumes the teardown: each step
 checks what it still has to do.
+
+`destroy --this-host` tears down one node by the same steps, but without a tombstone (see `lifecycle.host_teardown`).
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from raftcluster.internal.system.file_status import exists, is_dir, is_symlink
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.storage.directory import (
     DESTROYED,
+    TEARDOWN_MARKER,
     DataDirectory,
     check_before,
     check_node,
@@ -40,7 +43,7 @@ from raftcluster.storage.directory import (
     sync_directory,
 )
 
-MARKER: Final = "DESTROYED"
+MARKER: Final = TEARDOWN_MARKER
 _REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
 """Removed first, and in this order, so that the credentials go before anything else."""
 
@@ -58,27 +61,35 @@ class TeardownMarker:
     """Installation prefix of software to remove as well, or "" if there is none."""
 
 
-def mark(directory: DataDirectory, event_id: str, software: str = "") -> None:
-    """Write the teardown marker to the data directory."""
+def mark(directory: DataDirectory, event_id: str, software: str = "", node: Mapping[str, Any] | None = None) -> None:
+    """Write the teardown marker to the data directory. `node` takes the place of the content of node.json."""
     before = directory.read_before()
-    marked = {"event_id": event_id, "node": directory.read_node(), "before": before, "software": software}
+    marked = {"event_id": event_id, "node": node or directory.read_node(), "before": before, "software": software}
     directory.write(MARKER, json.dumps(marked, indent=2, sort_keys=True).encode())
 
 
 def is_marked(path: str | os.PathLike[str]) -> bool:
-    """Return True if the directory belongs to a destroyed cluster, so that no node may start from it."""
+    """Return True if the teardown of the directory has begun, so that no node may start from it."""
     with refusals(Path(path)):
         return exists(Path(path) / MARKER)
 
 
 def read_marker(path: str | os.PathLike[str]) -> TeardownMarker:
     """Read the teardown marker. Raises `StorageFailed` if it is damaged, and `StorageRefusal` if there is none."""
-    file = Path(path) / MARKER
-    content = read_object(file)
-    if content is None:
+    marker = find_marker(path)
+    if marker is None:
         raise StorageRefusal(
             f"{path} is not marked as destroyed", subject=str(path), remedy="specify the directory of a destroyed node"
         )
+    return marker
+
+
+def find_marker(path: str | os.PathLike[str]) -> TeardownMarker | None:
+    """Like `read_marker`, but return None if there is no marker, as when another process has just finished."""
+    file = Path(path) / MARKER
+    content = read_object(file) if is_marked(path) else None
+    if content is None:
+        return None
     content = {"software": "", **content}
     kinds = {"event_id": str, "node": dict, "before": dict, "software": str}
     if set(content) != set(kinds) or not all(isinstance(content[name], kind) for name, kind in kinds.items()):

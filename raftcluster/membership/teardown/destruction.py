@@ -34,6 +34,11 @@ A leader that still has links waits this much longer, so that its peers can see 
 """
 DESTROY_TIMEOUT: Final = 30.0
 """Seconds after which a node that has recorded the destruction wipes itself regardless of the other members."""
+UNSIGNED_REMEDY: Final = (
+    "start the members that are down; if they are gone for good, stop the node on each remaining host, "
+    "and run raftcluster destroy --this-host there"
+)
+"""The way out of a destruction for which too few members are up to sign the tombstone."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")
 """The commands that can still change the tables while the cluster is being destroyed."""
 SIGNATURE_BYTES: Final = 1_024
@@ -58,7 +63,7 @@ def decide(view: ClusterView, decided: Destruction, local: NodeState) -> list[Ac
             text = (
                 "the destruction of the cluster cannot finish until a majority of the voters has signed the tombstone"
             )
-            actions.append(Alarm("destroy-waits", f"{text}: start the members that are down"))
+            actions.append(Alarm("destroy-waits", f"{text}: {UNSIGNED_REMEDY}"))
         return actions
     if not local.recorded:
         actions.append(RecordDestruction(decided))

@@ -20,8 +20,8 @@ from typing import NamedTuple
 from raftcluster import Client
 from raftcluster.errors import RaftclusterError
 from raftcluster.hosts.installation.paths import DIRECTORY, MARKS, unit
-from raftcluster.membership.reconciliation.reconciler import REMOVED
 from raftcluster.status import NextStep, NodeStatus
+from raftcluster.storage.directory import REMOVED
 from tests.chaos.nodes import clock_variables
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.story import ARBITER, HOSTS

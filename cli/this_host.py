@@ -1,0 +1,76 @@
+"""`raftcluster destroy --this-host`: deletes this host's node, and leaves the cluster alone.
+
+The teardown may delete the installed software itself, so nothing is imported inside the functions.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from raftcluster.cli import output
+from raftcluster.cli.common import author, confirmed, control, data_directory, progress
+from raftcluster.lifecycle import host_teardown
+from raftcluster.lifecycle.host_teardown import LocalNode
+from raftcluster.lifecycle.service_file import service_setting
+from raftcluster.mail.quarantine.local_losses import held_mail_losses
+
+
+def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool, reason: str) -> None:
+    """Show what would be lost, ask for confirmation, and delete the node. The arguments are the command's options."""
+    path = data_directory()
+    node = host_teardown.describe(path)
+    if node is None:
+        nothing = {"changed": False, "event_id": None, "node": None, "cluster": None, "losses": [], "notes": []}
+        output.result({**nothing, "steps": []} if dry_run else nothing, f"nothing to do: {path} holds no node")
+        return
+    call = control().teardown.destroy_this_host
+    if not node.is_teardown_begun and (dry_run or confirm is None):  # Refuse a working member before the prompt.
+        host_teardown.call_if_running(path, partial(call, "", dry_run=True))
+    losses = _losses(path, node)
+    notes = _notes(path, node)
+    report = {"node": node.name, "cluster": node.cluster, "losses": losses, "notes": notes}
+    if dry_run:
+        steps = host_teardown.plan(path, keep_software=keep_software)
+        lines = [f"{node.name}:", *(f"  {number}. {output.text(step)}" for number, step in enumerate(steps, 1))]
+        lines += [*(f"this would delete {loss}" for loss in losses), *notes]
+        output.result({"changed": False, "event_id": None, **report, "steps": steps}, "\n".join(lines))
+        return
+
+    if confirm is None and not node.is_teardown_begun:
+        for loss in losses or [f"what is left of the node in {path}"]:
+            progress(f"this deletes {loss}")
+        confirm = confirmed(confirm)
+    name = confirm or ""
+    user = author()
+    ask_node = partial(call, name, keep_software=keep_software, reason=reason, author=user)
+    event_id = host_teardown.tear_down(path, name, ask_node, keep_software=keep_software, reason=reason, author=user)
+    lines = [f"the node {node.name} is deleted from this host", *(f"deleted {loss}" for loss in losses), *notes]
+    if host_teardown.is_software_left(path):
+        lines.append("the program is still installed: run its script `uninstall` as root")
+    output.result({"changed": True, "event_id": event_id or None, **report}, "\n".join(lines))
+
+
+def _losses(path: Path, node: LocalNode) -> list[str]:
+    """Describe the data that may exist nowhere else. A host without a quorum cannot know what the others have."""
+    losses = []
+    if node.has_tables:
+        loss = "this host's copy of the data of " + (f"cluster {node.cluster}" if node.cluster else "its cluster")
+        if not node.knows_removal:
+            loss += "; whatever no other member has is lost, which is everything if this is the last member"
+        losses.append(loss)
+    return [*losses, *held_mail_losses(path)]
+
+
+def _notes(path: Path, node: LocalNode) -> list[str]:
+    """Return what the operator still has to do."""
+    if not node.has_identity:
+        return ["the node's id is unknown, so its nftables table stays, if it had one: see nft list tables"]
+    notes = []
+    if not node.knows_removal:
+        notes.append(f"if the cluster still lists this host, run on a member: raftcluster members remove {node.name}")
+    if service_setting(path, "peers"):
+        notes.append("for you to do: remove RAFTCLUSTER_PEERS from the service's settings, or this host joins again")
+    if node.has_mail:
+        notes.append("for you to do: take raftcluster out of Postfix's configuration; the shared tables stay in place")
+    return notes

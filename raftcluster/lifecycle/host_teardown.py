@@ -1,0 +1,208 @@
+"""Teardown of a single host from outside its node's process, for `raftcluster destroy --this-host`.
+
+The data directory is marked, and then `destruction.finish` removes it, as in the destruction of a cluster. A running
+node marks the directory itself (`ClusterDestruction.destroy_this_host`). No tombstone is written and no member is
+told, so the teardown cannot affect another host.
+
+The teardown may delete the installed software itself, so nothing is imported inside the functions.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from raftcluster.calls.releases import NodeTooOld
+from raftcluster.errors import OutcomeUnknown, Removed, StorageFailed, StorageRefusal, Unavailable
+from raftcluster.events.log import EventLog
+from raftcluster.events.recorder import Recorder
+from raftcluster.internal.system import volumes
+from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.launcher import Launcher, lock_holder
+from raftcluster.lifecycle import destruction, teardown_watch
+from raftcluster.lifecycle.backup.offline import REJOIN
+from raftcluster.lifecycle.forming.mark import Mark
+from raftcluster.lifecycle.stopped_host import existing_marks
+from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.teardown import cleanup
+from raftcluster.storage.directory import (
+    DataDirectory,
+    archive,
+    check_node,
+    check_version,
+    knows_removal,
+    read_object,
+    refusals,
+)
+from raftcluster.transport import sockets
+
+
+class LocalNode(NamedTuple):
+    """What the files of this host say about its node, or about the remains of one."""
+
+    name: str
+    cluster: str
+    """The cluster's name, or "" if it is unknown."""
+    has_identity: bool
+    has_tables: bool
+    has_mail: bool
+    knows_removal: bool
+    is_teardown_begun: bool
+
+
+def describe(path: Path) -> LocalNode | None:
+    """Describe the node in `path`, or return None if nothing of a node is left. Raises like `find_node`."""
+    node = find_node(path)
+    if node is None:
+        return None
+    return LocalNode(
+        node["name"],
+        node["cluster"],
+        has_identity=bool(node["node_id"]),
+        has_tables=os.path.exists(path / "tables" / "data.mdb"),
+        has_mail=has_mail(node),
+        knows_removal=knows_removal(path),
+        is_teardown_begun=cleanup.is_marked(path),
+    )
+
+
+def plan(path: Path, *, keep_software: bool) -> list[str]:
+    """Return the steps of `tear_down`, without changing anything."""
+    node = find_node(path)
+    if node is None:
+        return []
+    with refusals(path):
+        return [
+            *(["stop the node"] if lock_holder(path) else []),
+            f"keep the events in {archive(path)}",
+            *destruction.removal_steps(path, node, keep_software),
+        ]
+
+
+def tear_down(
+    path: Path, confirm: str, ask_node: Callable[[], str], *, keep_software: bool, reason: str, author: str
+) -> str:
+    """Remove what is left of the node in `path`, and return the id of the event that records it, or "" if none does.
+
+    `ask_node` calls `teardown.destroy_this_host` on the node, in case it is running. Idempotent. An interrupted
+    teardown is finished without looking at `confirm`, since it cannot be undone.
+
+    Raises:
+        Rejected: The node is a working member, or `confirm` is not the name of its cluster.
+        StorageRefusal: A process that does not answer is using the directory. See also `find_node`.
+        Refusal: The firewall table or a file cannot be removed. Fix that, and call again.
+    """
+    was_running = lock_holder(path) is not None
+    event_id = "" if cleanup.is_marked(path) else call_if_running(path, ask_node)
+    _wait_until_stopped(path)
+    if was_running and (marked := cleanup.find_marker(path)):
+        destruction.finish(path)  # The node does this too, but its process may die, and its errors go only to its log.
+        teardown_watch.wait_until_removed(path)  # Its supervisor removes the software.
+        return marked.event_id
+    return _tear_down_stopped(path, confirm, keep_software, reason, author) or event_id
+
+
+def is_software_left(path: Path) -> bool:
+    """Return True if a finished teardown still waits for root to remove the installed software."""
+    return cleanup.is_marked(path)
+
+
+def call_if_running(path: Path, call: Callable[[], str]) -> str:
+    """Return the result of a call to the node in `path`, or "" if the node is stopped or is just stopping."""
+    try:
+        return call()
+    except NodeTooOld as error:
+        error.remedy = _stop_first(path)
+        raise
+    except (Removed, Unavailable, OutcomeUnknown):
+        _wait_until_stopped(path)
+        return ""
+
+
+def _wait_until_stopped(path: Path) -> None:
+    teardown_watch.wait_until_unlocked(path)
+    if holder := lock_holder(path):
+        text = f"{path} is used by process {holder}, which does not answer"
+        raise StorageRefusal(text, subject=str(path), remedy=_stop_first(path))
+
+
+def _stop_first(path: Path) -> str:
+    return f"{Launcher.find(path).how_to('stop')}, and run this command again"
+
+
+def find_node(path: Path) -> Mapping[str, Any] | None:
+    """Return the node.json of the node that `path` holds or held, or None if nothing of a node is left.
+
+    If that file is missing or damaged, as after an interrupted `join`, the result is a placeholder without a node id.
+
+    Raises:
+        StorageRefusal: The directory is on a volume that is not mounted, has an unknown format, or cannot be read.
+    """
+    if marked := cleanup.find_marker(path):
+        return marked.node
+    marks = existing_marks(path)
+    with refusals(path):
+        if exists(path / "VERSION") or exists(path / "node.json"):
+            check_version(path)
+            return _read_node(path) or _placeholder(marks)
+    if volume := volumes.unmounted_volume(path) or next(filter(None, map(Mark.unmounted_volume, marks)), ""):
+        remedy = "mount it, and run this command again"
+        if marks:
+            remedy += f"; if it is lost, delete {marks[0].file}"
+        raise StorageRefusal(f"the volume at {volume} is not mounted", subject=str(path), remedy=remedy)
+    return _placeholder(marks) if marks else None
+
+
+def _read_node(path: Path) -> Mapping[str, Any] | None:
+    with suppress(StorageFailed):
+        # An interrupted `rejoin` may have moved node.json away.
+        node = read_object(path / "node.json") or (read_object(path / REJOIN) or {}).get("node")
+        check_node(node, path)
+        return node
+    return None
+
+
+def _placeholder(marks: list[Mark]) -> dict[str, Any]:
+    return {
+        **dict.fromkeys(("node_id", "founder", "product"), ""),
+        "name": platform.node(),
+        "cluster_id": "unknown",
+        "cluster": marks[0].cluster() if marks else "",
+        "listen": ["", 0],
+        "advertise": ["", 0],
+        "lab": False,
+        **(marks[0].node_fields() if marks else {}),
+    }
+
+
+def _tear_down_stopped(path: Path, confirm: str, keep_software: bool, reason: str, author: str) -> str:
+    if marked := cleanup.find_marker(path):
+        event_id = marked.event_id
+    else:
+        node = find_node(path)
+        if node is None:
+            return ""
+        destruction.check_confirmed(node, confirm)
+        if not exists(path / "VERSION"):  # Only the mark is left. Any files in the directory are not the node's.
+            with refusals(path):
+                Mark.of_node(path, node).remove()
+            return ""
+        with DataDirectory.open(path) as directory:
+            _check_not_forming(directory)
+            node = find_node(path) or node  # Only now is it certain that no other command replaces the node.
+            with closing(Recorder(EventLog(directory.events), node)) as recorder:
+                event_id = destruction.mark_this_host(directory, node, recorder, confirm, keep_software, reason, author)
+    destruction.finish_stopped(path)
+    return event_id
+
+
+def _check_not_forming(directory: DataDirectory) -> None:
+    """Raise `StorageRefusal` if `serve` is waiting for the hosts on its roster, which it does without the lock."""
+    with suppress(OSError):  # The path may be too long for a socket.
+        if sockets.is_listened_at(os.fspath(directory.control_socket)):
+            text = f"a process in {directory.path} is waiting to form or join a cluster"
+            raise StorageRefusal(text, subject=str(directory.path), remedy=_stop_first(directory.path))

@@ -1,0 +1,22 @@
+"""Describes the held mail that is deleted along with a data directory, from its files alone."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from raftcluster.mail.quarantine.copies.former_mail import FORMER_FOLDER
+from raftcluster.mail.quarantine.extension import FOLDER
+from raftcluster.mail.quarantine.store import count_messages
+
+
+def held_mail_losses(directory: Path) -> list[str]:
+    """Return a phrase for each kind of held mail in the data directory. Raises storage errors.
+
+    A host that is stopped, removed or cut off cannot ask which of the messages the other members have.
+    """
+    losses = []
+    if held := count_messages(directory / FOLDER):
+        losses.append(f"the held messages on this host ({held}); those of which it has the only copy are lost")
+    if former := count_messages(directory / FORMER_FOLDER):
+        losses.append(f"the held messages of a former cluster ({former}), of which this host may have the only copy")
+    return losses
