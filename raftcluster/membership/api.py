@@ -12,6 +12,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Literal
 
 from raftcluster.codec import Value
@@ -23,7 +24,13 @@ from raftcluster.internal.retries.request_ids import draws_one_id, exempt_from_o
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.data_loss import CountedFiles, check_nothing_lost, files_only_on
-from raftcluster.membership.changes.removal import Quorum, check_nobody_away
+from raftcluster.membership.changes.removal import (
+    RENEWAL_TIMEOUT,
+    Quorum,
+    check_nobody_away,
+    removal_stage,
+    weakens_chain,
+)
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.audit_trail import MembershipChange, attributed
 from raftcluster.membership.state.features import Feature, listed
@@ -436,7 +443,8 @@ class Members:
         """Remove a member from the cluster, and wait for the removal to complete (see `membership.changes.removal`).
 
         The member may be down, or be the leader. Its node stops when it learns of the removal, and will not start until
-        it has joined again.
+        it has joined again. When the call returns, the cluster survives the loss of any minority of its voters. If that
+        takes new certificates, as when four voters become three, the call waits up to 40 s more for them.
 
         Args:
             name: The member to remove.
@@ -467,9 +475,11 @@ class Members:
             remedy = f"keep {member.name} running, and try again when another member has fetched them"
             check_nothing_lost(files_only_on(member, self._recorded_files, wait_s), remedy)
             self._check_removal(member)  # A member may have stopped during the wait.
+        if member.node_id == self._host.id:
+            self._renew_without_this_node(author, reason)
         administer(self._host, ["leaving", member.node_id], author, reason)
         try:
-            is_done = _wait(lambda: member.node_id not in read(self._host).live(), wait_s)
+            is_done = self._wait_for_removal(member.node_id, wait_s)
         except Removed:  # The member was this node.
             return member
         if not is_done:
@@ -481,6 +491,24 @@ class Members:
         return member
 
     aremove = twin(remove)
+
+    def _renew_without_this_node(self, author: str, reason: str) -> None:
+        """Start the generation that this node's removal needs, if any, since it cannot wait for one afterward."""
+        me = self._host.id
+        if not weakens_chain(read(self._host), me):
+            return
+        _wait(lambda: read(self._host).pending is None, RENEWAL_TIMEOUT)
+        view = read(self._host)
+        if weakens_chain(view, me) and not view.removing and not view.demoting:
+            # This is refused if the others cannot endorse without this node. `removed` then starts the generation.
+            with outside_once(), suppress(Rejected):
+                administer(self._host, ["rotate", f"remove {me}", [me], False], author, reason)
+
+    def _wait_for_removal(self, node_id: str, wait_s: float) -> bool:
+        """Wait until a removal that has begun is complete. Return False on timeout."""
+        if not _wait(lambda: removal_stage(read(self._host), node_id) != "removing", wait_s):
+            return False
+        return _wait(lambda: removal_stage(read(self._host), node_id) == "complete", RENEWAL_TIMEOUT)
 
     def _has_earlier_attempt_succeeded(self) -> bool:
         """Return True if this call is a retry inside a `once` block, and an earlier attempt succeeded.

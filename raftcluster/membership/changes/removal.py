@@ -13,13 +13,20 @@
 If the other members are too few to endorse that generation without the member, `removed` starts the generation
 immediately. The member endorses it, and is removed when it enters the `switch` phase (see `trust.generations`). The
 member's links stay up until then, because commits may need them.
+
+The manifest chain names the member until that generation is endorsed. Meanwhile the others may need more voters to
+endorse than to commit: of four voters less one, two can commit, but all three must endorse. One more failure would then
+block all further changes, so the removal is not complete yet (`removal_stage`).
+
+A node that removes itself could not see that generation, because it loses its links. So it starts the generation first,
+with itself excluded, and the leader delays `removed` until the chain has dropped it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import Rejected
@@ -39,6 +46,11 @@ from raftcluster.membership.trust.generations import (
 from raftcluster.membership.trust.manifests import Manifest, is_endorsed, majority
 
 DOWN_REMEDY: Final = "start them, or first remove those that are gone for good"
+RENEWAL_TIMEOUT: Final = 40.0
+"""Seconds that a removal waits for the manifest chain to drop the member.
+
+That takes about a second. With a member down, the pending generation and the next one wait for their phase deadlines.
+"""
 
 
 # ---- checks before a removal
@@ -140,6 +152,37 @@ def check_nobody_away(view: ClusterView, quorum: Quorum, change: str) -> None:
             remedy=f"if {member.name} has intact data, start it, and try again when it votes; "
             f"otherwise, stop the node of {partner}, and run raftcluster recover there",
         )
+
+
+# ---- completion of a removal
+
+
+def weakens_chain(view: ClusterView, node_id: str) -> bool:
+    """Return True if the chain names `node_id`, and some quorum of the other voters cannot endorse without it."""
+    voters = {member.node_id for member in view.live().values() if member.role == "voter"} - {node_id}
+    manifests = [view.chain_voters()]
+    if view.pending is not None and view.pending.phase == "trust":  # Its manifest is about to become the newest.
+        manifests.append(Manifest.unpack(view.pending.manifest).voters)
+    tolerated_failures = len(voters) - majority(len(voters))
+    return any(
+        node_id in named and len(voters & set(named)) - tolerated_failures < majority(len(named)) for named in manifests
+    )
+
+
+def is_renewal_urgent(view: ClusterView) -> bool:
+    """Return True if a removal is incomplete only because the chain still names the removed member."""
+    return any(weakens_chain(view, node_id) for node_id in set(view.chain_voters()) - set(view.live()))
+
+
+def removal_stage(view: ClusterView, node_id: str) -> Literal["removing", "renewing", "complete"]:
+    """Return the stage of a removal that has begun. While "renewing", it waits for a generation without the member."""
+    if node_id in view.live():
+        return "renewing" if _is_excluded(view, node_id) else "removing"
+    return "renewing" if weakens_chain(view, node_id) else "complete"
+
+
+def _is_excluded(view: ClusterView, node_id: str) -> bool:
+    return view.pending is not None and node_id in view.pending.excluded
 
 
 # ---- commands
@@ -256,10 +299,12 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     node_id = view.removing
     # A member that has to endorse the pending generation first is removed by that generation.
     is_endorsing = view.pending is not None and node_id in view.pending.leaving
+    # A node that removes itself keeps its links until it can see that the chain has dropped it.
+    is_watching = node_id in local.links and _is_excluded(view, node_id) and weakens_chain(view, node_id)
     actions: list[Action] = []
     if node_id in local.voters:
         actions.append(RemoveVoter(node_id))
-    elif node_id and not is_endorsing:
+    elif node_id and not is_endorsing and not is_watching:
         actions.append(Propose(["removed", node_id]))
     # A Raft voter that is no longer a member also loses its vote.
     for voter in sorted(set(local.voters) - set(view.live())):

@@ -120,6 +120,9 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     if view.removing == me.node_id and 0 < local.isolated_s < READMISSION_DELAY:
         # The other members may have closed their links before this node heard that its removal was committed.
         actions.append(RequestReadmission())
+    if _is_paused(view) and view.pending is None and not view.renewal_failed and removal.is_renewal_urgent(view):
+        # A removal must not wait out the pause after a failed join. Any member ends it, since an older leader does not.
+        actions.append(Renew())
     if local.leader:
         actions += _lead(view, local)
     return actions
@@ -359,10 +362,13 @@ def _lead(view: ClusterView, local: NodeState) -> list[Action]:
     return actions
 
 
+def _is_paused(view: ClusterView) -> bool:
+    """Return True during the pause in automatic renewals that follows an aborted generation."""
+    return bool(view.aborted) and view.time - view.aborted < RENEWAL_PAUSE_MS
+
+
 def _is_time_to_renew(view: ClusterView, local: NodeState) -> bool:
-    if view.aborted and view.time - view.aborted < RENEWAL_PAUSE_MS:
-        return False
-    if not renewal_reason(view, local):
+    if _is_paused(view) or not renewal_reason(view, local):
         return False
     # The chain still names a member that is away for a planned stop, so nothing can be endorsed without it.
     return not view.away(local.voters)

@@ -24,6 +24,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.membership.changes.removal import is_renewal_urgent
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.reconciliation import actions
 from raftcluster.membership.reconciliation.actions import Action, NodeState
@@ -486,7 +487,8 @@ class Reconciler(Background):
         failpoints.reach("mint.before")
         # A busy host can starve a low-priority child process for many seconds, too long for a membership change.
         pending = view.pending
-        is_urgent = view.removing or (pending is not None and (pending.joiners or pending.excluded))
+        changes_members = pending is not None and (pending.joiners or pending.excluded)
+        is_urgent = view.removing or changes_members or is_renewal_urgent(view)
         sign = self._sign or partial(mint, gently=not is_urgent)
         minted = sign(view.facts.cluster_id, number, requests, manifest)
         failpoints.reach("mint.after")

@@ -327,6 +327,8 @@ class ClusterView:
     """Node id of the member that is being demoted to observer, or "" if there is none."""
     standing: Mapping[str, bytes] = field(default_factory=dict)
     """The standing certificate request of each member that is or was an observer, by node id."""
+    renewal_failed: bool = False
+    """True if the newest generation was aborted although it would have proceeded without late members."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -338,11 +340,15 @@ class ClusterView:
             for token in cluster.invitations():
                 if not token.revoked and token.used_by is None and token.expires > time:
                     invited += 1
+        active = cluster.active()
+        newest = cluster.read_number("last")
+        is_aborted = pending is None and active is not None and newest > active.number
+        aborted = cluster.generation(newest) if is_aborted else None
         return cls(
             facts=cluster.facts(),
             revision=cluster.read_number("revision"),
             members=cluster.members(),
-            active=cluster.active(),
+            active=active,
             pending=pending,
             destruction=cluster.destruction(),
             time=time,
@@ -350,13 +356,14 @@ class ClusterView:
             head=cluster.head(),
             amendment=cluster.amendment(),
             aborted=cluster.read_number("aborted"),
-            newest=cluster.read_number("last"),
+            newest=newest,
             reported=cluster.reported(),
             enabled=cluster.enabled(),
             invited=invited,
             products=cluster.product_names(),
             demoting=cluster.demoting(),
             standing=cluster.standing(),
+            renewal_failed=aborted is not None and not aborted.patient,
         )
 
     def live(self) -> dict[str, Member]:
