@@ -4,8 +4,10 @@
   if disk space or quota is exhausted, or if the file system has less than `DISK_RESERVE_BYTES` free and the file lacks
   free pages for the transaction. The reserve is needed because LMDB reports a short write on a nearly full disk as EIO,
   just like a broken disk.
-* `StorageFailed` covers any other write error. The contents of the disk are then unknown, and callers stop writing.
-* `Rejected` means that LMDB cannot store a key or table. Only a received snapshot can contain such a key or table.
+* `Rejected` means that LMDB cannot store a key or table, such as one from a received snapshot.
+* `MissingPrivilege` means that this user may not write to the files, or that the file system is read-only.
+* `StorageFailed` covers corrupt data and any other error. The contents of the disk are then unknown, and callers stop
+  writing.
 
 A transaction is durable once it commits: LMDB writes the pages, calls fdatasync, and writes the root page with O_DSYNC.
 """
@@ -112,7 +114,7 @@ class Environment:
         self.on_write: Callable[[Environment], None] = lambda env: None
         """Called on the writing thread before each write transaction."""
         self.on_full: Callable[[Environment], None] = lambda env: None
-        """Called on the writing thread after a transaction fails because the file could not grow."""
+        """Called on the writing thread after LMDB aborts a transaction because the file could not grow."""
         self._has_kernel_read_ahead = read_ahead
         self._data_file = path / (f"{DRAFT_PREFIX}{next(_draft_numbers)}" if is_draft else DATA)
         try:

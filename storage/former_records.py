@@ -18,7 +18,7 @@ from raftcluster.storage.directory import DataDirectory, refusals
 log = logging.getLogger(__name__)
 
 FORMER: Final = "former"
-"""Folder in the data directory where `rejoin` keeps old data, with one subfolder for each former member id."""
+"""Folder in the data directory for old data. `rejoin` creates one subfolder in it for each former member id."""
 _SUFFIX: Final = ".records"
 """Suffix of a records file, which has one line per row: the key and the value in hexadecimal."""
 

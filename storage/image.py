@@ -21,7 +21,7 @@ from raftcluster.storage.ports import Changes, Chunk, Row, Snapshot
 from raftcluster.storage.view import take_rows
 
 PIECE_ROWS: Final = 64
-"""Maximum number of rows per chunk, for in-memory changes that sort after a table's last stored key."""
+"""Maximum number of rows in a chunk that consists only of in-memory changes beyond a table's last stored key."""
 
 
 class Image:
@@ -67,7 +67,8 @@ class Image:
     def to_snapshot(self, anchor: bytes) -> Snapshot:
         """Return the snapshot that a checkpoint with this `anchor` would produce.
 
-        The snapshot takes ownership of the image, so the image must not be used afterward.
+        If the store is already ahead of the image, return the store's own snapshot instead. Either way, the snapshot
+        takes ownership of the image, so the image must not be used afterward.
         """
         if self._snapshot is not None and self._snapshot.index > self.index:  # The leader's tables have just arrived.
             return self._snapshot

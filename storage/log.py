@@ -7,8 +7,8 @@ The format is described in `segment.py`. Overwriting existing blocks changes no 
 disk flush, whereas a copy-on-write tree needs two flushes and ten times the bytes. A separate thread therefore
 preallocates segments by filling them with zeros.
 
-**Full disk.** Records stay queued in order and are retried until there is space. Records that shorten the log may use
-the whole disk reserve and exceed `most_bytes`; otherwise a full log could never be shortened.
+**Full disk.** Records stay queued in order and are retried until there is space. A write that includes a "cut" or
+"reset" record may use the whole disk reserve and exceed `most_bytes`; otherwise a full log could never be shortened.
 
 **Failed disk.** No further ticket becomes durable, and queued records are dropped.
 """
@@ -401,7 +401,10 @@ class LogStore:
                 self._segments = self._segments[1:]
 
     def _preallocate_segment(self) -> None:
-        """Preallocate the next segment on a background thread. Errors are reported when the segment is needed."""
+        """Preallocate the next segment. Runs on a background thread.
+
+        If that fails, the writer thread creates the segment itself when it is needed, and reports any error.
+        """
         try:
             if disk.has_space(self._path, disk.LOG_RESERVE_SHARE):
                 half_full_after = time.monotonic() - self._segment_started_at

@@ -8,6 +8,8 @@ write, and it never shrinks. Before each write, the checkpoint thread therefore 
 * The reader has stalled, and the file has grown considerably since.
 * The file is growing, and the read is about to use up the space as an earlier one did: see `_Shortage`.
 
+If LMDB runs out of space all the same, every read that began before the last commit is aborted too.
+
 The pages are freed immediately, wherever the reader is waiting. The reader receives an error instead of its next chunk,
 so it cannot mistake part of the tables for the whole. Neither elapsed time nor low disk space alone aborts a read.
 """

@@ -161,8 +161,9 @@ class Snapshot:
     """A generator of the rows of all tables. An empty table has no chunk.
 
     The generator holds a read transaction, which pins all pages replaced since it began, so exhaust it or close it with
-    `contextlib.closing`. It raises `Unavailable` once the store is closed. The store aborts a read that makes its file
-    grow too much: the generator then raises `StorageFull`, or `Unavailable` if the reader had stalled.
+    `contextlib.closing`. It raises `Unavailable` once the store is closed, and may do so after `install` has replaced
+    the tables. The store aborts a read that makes its file grow too much: the generator then raises `StorageFull`, or
+    `Unavailable` if the reader had stalled.
     """
 
 

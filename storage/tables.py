@@ -487,7 +487,8 @@ class LmdbTableStore:
     def _sweep(self, table: str, keys: int, *, drain: bool = False) -> int:
         """Move a slice of about `keys` keys from the runs of `table` into the table.
 
-        Return the number of keys moved, but at least 1, or 0 if there is no space.
+        Return the number of keys moved, or 0 if the disk is full. The final step, which only empties the runs, counts
+        as one key.
         """
         generations = dict(self._state.generations)
         oldest, *newer = generations[table]

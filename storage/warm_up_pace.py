@@ -1,7 +1,8 @@
 """Throttles a store's warm-up (preloading and building filters), so that most of the disk is left for lookups.
 
 Limiting the share of time is not enough. A cloud volume responds quickly until its quota is used up, and then makes
-every reader wait. Reads and bytes per second are therefore limited too, to a third of what a typical volume allows.
+every reader wait. Unless the node is idle, reads and bytes per second are therefore limited too, to a third of what a
+typical volume allows.
 """
 
 from __future__ import annotations

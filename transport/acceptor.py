@@ -79,9 +79,10 @@ class Acceptor:
         self._free_slots |= slots
 
     def serve(self, sock: Socket, host: str, on_authenticated: Callable[[], None]) -> None:
-        """Serve a new connection from `host` until it ends.
+        """Serve a new connection from `host` until it ends or, if it is a link, has been passed to `on_link`.
 
-        `on_authenticated` is called after the handshake. Errors caused by the peer are logged.
+        `on_authenticated` is called after the handshake, just before the handler runs. It is not called for a link.
+        Errors caused by the peer are logged.
         """
         deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
         credentials = self._trust.credentials

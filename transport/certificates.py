@@ -237,8 +237,8 @@ def issue(
 
     `requests` maps each node's id to its request (PEM). Tests pass `at` to override the current time.
 
-    Call this only in the child process of `mint.py`, whose exit destroys the root's key. Raises `Rejected` for an
-    invalid id or request.
+    Except in tests, call this only in the child process of `mint.py`, whose exit destroys the root's key. Raises
+    `Rejected` for an invalid id or request, or if two requests have the same key.
     """
     subjects = {node_id: SubjectId(cluster_id, generation, node_id) for node_id in requests}
     keys = {node_id: _require_p256(_parse_request(pem).public_key()) for node_id, pem in requests.items()}

@@ -58,7 +58,7 @@ class Decoder:
 
     @property
     def unfinished(self) -> bool:
-        """Whether part of a frame is buffered."""
+        """Whether the buffer holds bytes that have not been decoded yet, such as part of a frame."""
         return self._end > self._start
 
     def room(self) -> memoryview:

@@ -34,7 +34,7 @@ class Listener:
     def __init__(self, socket: Socket, serve: Callable[[Socket, str, Callable[[], None]], None]) -> None:
         """Prepare to accept connections on `socket`, and to pass each to `serve(socket, host, on_authenticated)`.
 
-        `serve` owns the accepted socket, and calls `on_authenticated` after its handshake.
+        `serve` owns the accepted socket. Its handshake slot is freed when it calls `on_authenticated` or returns.
         """
         self._socket = socket
         self._serve = serve

@@ -72,9 +72,9 @@ def mint(
 ) -> Minted:
     """Create a root, a certificate for each request, and the root's signature over `manifest`. No files are written.
 
-    `requests` maps each node's id to its request (PEM). With `gently`, the child runs at a lower priority. This blocks
-    until the child exits, so it may be called from any thread except the tick thread. Raises `Rejected` for an invalid
-    request or id, and `Refusal` if the child cannot run.
+    `requests` maps each node's id to its request (PEM). With `gently`, the first attempt runs at a lower priority. This
+    blocks until the child exits, so the tick thread must not call it. Raises `Rejected` for an invalid request or id,
+    and `Refusal` if the child cannot run.
     """
     job = codec.pack([cluster_id, generation, dict(requests), manifest])
     output = _run_child(CHILD, job, GENTLE_SECONDS) if gently else _run_child(PROMPT, job, MINT_SECONDS)
