@@ -2,7 +2,7 @@
 
 Range boundaries depend only on the keys: a range ends at each key whose CRC-32 ends in `RANGE_BITS` zero bits, which is
 one key in 256. A changed row therefore changes the digest of one range, and a missing or extra row affects at most two.
-Nodes locate the few rows that differ by exchanging 50 bytes per 256 rows.
+Nodes locate the few rows that differ by exchanging about 50 bytes per 256 rows.
 """
 
 from __future__ import annotations

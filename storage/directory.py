@@ -16,11 +16,13 @@
     former/        data that was set aside; see `raftcluster.lifecycle.rejoin`
     alarms.json    the announced alarms; see `raftcluster.node.alarms.ledger`
     failure.json   why the node last failed; see `raftcluster.lifecycle.last_failure`
-    control.sock   and read.sock, change.sock for groups, in which case the directory has mode 0711
+    control.sock   the control socket
+    read.sock      an optional socket for a group of users; with it, the directory has mode 0711
+    change.sock    a second optional socket for a group, with the same effect on the mode
 
 Node extensions may add folders of their own.
 
-Directories have mode 0700 and files 0600, because some of the files are private keys.
+Directories are created with mode 0700 and files with 0600, because some of the files are private keys.
 """
 
 from __future__ import annotations
@@ -148,8 +150,8 @@ class DataDirectory:
     def begin(cls, path: str | os.PathLike[str], unfinished: Callable[[Path], bool]) -> DataDirectory:
         """Create the directory, or open the one that an interrupted attempt left behind.
 
-        A directory counts as left behind if it is empty, or if `unfinished` returns True for it. `unfinished` is called
-        with the lock held. Raises the same errors as `create` and `open`.
+        A directory counts as left behind if it has only what `create` put there, or if `unfinished` returns True for
+        it. `unfinished` is called with the lock held. Raises the same errors as `create` and `open`.
         """
         root = Path(path)
         with refusals(root):
@@ -221,7 +223,8 @@ class DataDirectory:
     def write(self, name: str, data: bytes) -> None:
         """Write a file durably and atomically. `name` is its path relative to the data directory.
 
-        Missing folders are created. Raises `StorageFull`, `StorageFailed` or `MissingPrivilege`.
+        Missing folders are created. Raises `StorageFull`, `StorageFailed` or `MissingPrivilege`, and `StorageRefusal`
+        for any other OS error.
         """
         target = self.path / name
         with refusals(target):
@@ -431,8 +434,9 @@ def damaged(file: Path, why: str) -> StorageFailed:
 def archive(path: str | os.PathLike[str]) -> Path:
     """Return the folder for the tombstones and events of this data directory's destroyed clusters.
 
-    The folder may not exist. It is next to the data directory, because the data directory is removed along with the
-    cluster. If this user cannot write there, it is inside the data directory instead.
+    The folder may not exist. It is normally next to the data directory, because the data directory is removed along
+    with the cluster. It is inside the data directory instead if it already exists there, or if the outer folder is
+    unusable: this user cannot create it or does not own it, or other users can write to it.
     """
     root = Path(path).absolute()
     beside = root.with_name(f"{root.name}-{DESTROYED}")

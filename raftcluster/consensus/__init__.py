@@ -13,7 +13,7 @@ latency between the hosts.
 The contract between these modules, their users and the storage:
 
 1. Everything here runs on one thread, the tick thread, unless it is documented otherwise. That thread blocks only to
-   poll its links.
+   poll its links, and on a sole voter to make its own election durable.
 2. A caller's command gets an id and is retried until its result is known. It is applied at most once, as long as the
    results from that part of the log are still kept.
 3. The leader batches the queued operations into one log entry, up to a size limit. It stamps the entry with cluster

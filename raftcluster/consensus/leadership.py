@@ -188,7 +188,7 @@ class Leadership:
     def _check_clocks(self, now: float) -> None:
         """If this leader's wall clock is off, transfer the leadership to the voter with the best clock.
 
-        The leader's wall clock helps to steer cluster time. Wall clocks decide nothing else.
+        The leader's wall clock matters only because it helps to steer cluster time.
         """
         if now < self._next_clock_check_at:
             return

@@ -65,7 +65,7 @@ def _is_number_pair(value: Any) -> bool:
 
 
 def _is_known_time(value: Any) -> bool:
-    """Return True for the fields of a `cluster_time.Known`, whose term may be -1."""
+    """Return True if `value` is a valid `[time, term]` encoding of a `cluster_time.Known`. The term may be -1."""
     if not isinstance(value, _ARRAY) or len(value) != 2:
         return False
     time, term = value
@@ -115,7 +115,7 @@ def _is_key(value: Any) -> bool:
 
 
 def _is_span(value: Any) -> bool:
-    """Return True for the fields of a `table_comparer.KeySpan`."""
+    """Return True if `value` is a valid `[table, start, stop]` encoding of a `table_comparer.KeySpan`."""
     match value:
         case [table, start, stop]:
             if not _is_text(table) or not _is_key(start):
@@ -125,7 +125,7 @@ def _is_span(value: Any) -> bool:
 
 
 def _is_disagreement(value: Any) -> bool:
-    """Return True for the fields of a `table_comparer.Disagreement`."""
+    """Return True if `value` is a valid `[span, groups, copies]` encoding of a `table_comparer.Disagreement`."""
     match value:
         case [span, list(groups), copies]:
             is_node_list = _list_of(_is_text)

@@ -16,9 +16,12 @@ from collections.abc import Set
 from typing import Final
 
 OBSERVER_SECONDS: Final = 0.2
-"""Interval between appends to an observer without callers. It needs no heartbeats, since it never campaigns."""
+"""Interval between appends to an observer without callers. Observers never campaign, so they need no heartbeats."""
 QUIET_SECONDS: Final = 0.005
-"""Delay between the last commit and a round of appends, so that the commit's callers are answered first."""
+"""How long after the last commit a round of appends waits, so that the commit's callers are answered first.
+
+This wait postpones a round by at most half an interval.
+"""
 OBSERVER_ENTRIES: Final = 16
 """Number of new entries after which observers are sent an append before the interval is over.
 
@@ -27,7 +30,7 @@ That many entries fit in a link's queue and in the retained log, even if they ha
 
 
 class ObserverPace:
-    """The schedule of appends to observers. Runs on the tick thread."""
+    """The schedule of appends to one group of members: the observers, or the far voters. Runs on the tick thread."""
 
     def __init__(self) -> None:
         self.interval = OBSERVER_SECONDS

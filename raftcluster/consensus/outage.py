@@ -1,7 +1,7 @@
 """Detection of outages: periods in which a node has no leader that commits, or lags far behind that leader.
 
 A node that refuses its own operations (`Replica.suspend`) is in an outage as well, because the effect on its callers is
-the same. The watch only reads the replica, and takes no part in consensus.
+the same. `OutageWatch` only reads the replica, and takes no part in consensus.
 """
 
 from __future__ import annotations

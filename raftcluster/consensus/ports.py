@@ -49,7 +49,7 @@ class Ports:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """A replica's timeouts on a LAN, in seconds. `timeouts` lengthens them with the distance.
+    """A replica's timeouts on a LAN, in seconds. The module `timeouts` lengthens some of them on high-latency links.
 
     `raftcluster.internal.limits` explains the defaults.
     """
@@ -97,7 +97,7 @@ class Bounds:
     overlay_keys: int = limits.OVERLAY_KEYS
     """Number of changed keys in memory at which the replica stops applying entries."""
     ring: int = limits.RING_RESULTS
-    """Number of command results kept so that a retried command is not applied twice."""
+    """Maximum number of command results kept so that a retried command is not applied twice."""
     keep_entries: int = limits.LOG_KEEP_ENTRIES
     """Number of entries retained behind a checkpoint, even if no member is known to need them."""
     keep_bytes: int = limits.LOG_KEEP_BYTES
@@ -107,7 +107,10 @@ class Bounds:
     hold_bytes: int = limits.LOG_HOLD_BYTES
     """Maximum memory that the log may use to retain entries for members that lack them."""
     absent_seconds: float = limits.LOG_ABSENT_SECONDS
-    """How long entries are retained for an absent member."""
+    """How long entries are retained for an absent member.
+
+    For a member that already needs a snapshot, the time is capped at `limits.LOG_HOLD_SECONDS`.
+    """
 
 
 @dataclass(slots=True)
@@ -126,9 +129,10 @@ class Observer:
     on_checkpoint: Callable[[], None] = lambda: None
     """Called when a new checkpoint or snapshot becomes visible to reads of the store."""
     on_written: Callable[[Mapping[str, Iterable[bytes]]], None] = lambda keys: None
-    """Called with the recently written keys, by table, whenever a checkpoint starts or is postponed.
+    """Called with the recently written keys, by table, when a checkpoint starts.
 
-    The keys are valid only during the call.
+    While checkpoints are postponed, it is called at most once per `Timing.checkpoint`, and only if new entries were
+    applied. The keys are valid only during the call.
     """
     on_snapshot: Callable[[], None] = lambda: None
     """Called after a peer's tables have replaced those on this node's disk."""

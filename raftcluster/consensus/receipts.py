@@ -51,10 +51,10 @@ class Evidence:
         return {member: max(receipt.values(), default=0) for member, receipt in self.receipts.items()}
 
     def has_lost_entries_of(self, holder: str, member: str, receipt: Receipt) -> bool:
-        """Return True if `member`, whose receipt is now `receipt`, was rolled back further than `holder`.
+        """Return True if `member` was rolled back to a point before the highest index that `holder` has promised.
 
-        The two members must not have been linked since the rollback. The receipt's index for `holder` then shows how
-        far back `member` went.
+        `receipt` is the current receipt of `member`. The two members must not have been linked since the rollback. The
+        receipt's index for `holder` then shows how far back `member` went.
         """
         is_rolled_back = not is_covered(self.receipts.get(member, {}), by=receipt)
         return is_rolled_back and receipt.get(holder, 0) < self.promised_indexes().get(holder, 0)

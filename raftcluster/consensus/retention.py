@@ -2,8 +2,8 @@
 
 After each checkpoint, a node sends its *position*, the index of that checkpoint, to the members that may lead. It will
 never again need an earlier entry. Each of those members keeps the log from the lowest position on, so it does not
-matter which of them is the leader when an absent member returns. While all members keep up, that costs one second's
-worth of entries.
+matter which of them is the leader when an absent member returns. While all members keep up, that costs only the entries
+since their last checkpoints. An absent member counts for at most `Bounds.absent_seconds`.
 
 A member whose position the log no longer reaches needs a snapshot, and then all entries that follow the snapshot. The
 log is therefore not compacted while such a member is linked, however long the snapshot takes.

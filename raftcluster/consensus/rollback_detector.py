@@ -10,6 +10,8 @@ assumption. The rollback detector therefore vets every link before the replica m
 5. An excluded node stops its replica immediately. It keeps its links open briefly to notify its peers, and then fails
    permanently.
 
+A peer whose release is too old to exchange evidence is admitted unchecked.
+
 Observers neither give nor receive receipts, since they promise nothing, and the receipts of all members for each other
 would grow quadratically. They take part in everything else, so an observer with a different history is kept apart.
 

@@ -4,8 +4,8 @@ The leader repeats its offer with every heartbeat, and knows nothing about the r
 backs off:
 
 * While its disk has no space for even the first piece, it requests nothing.
-* After a snapshot did not fit, it retries as soon as there is more free space than at that attempt. Otherwise it
-  retries only after `NO_ROOM_SECONDS`, because the tables may have shrunk.
+* After a snapshot did not fit, it retries as soon as `limits.DISK_RESERVE_BYTES` more are free than at that attempt.
+  Otherwise it retries only after `NO_ROOM_SECONDS`, because the tables may have shrunk.
 * After any other failure it pauses briefly.
 """
 
