@@ -14,7 +14,7 @@ PORT: Final = 9777
 
 
 class State(StrEnum):
-    """A host's state according to a discovery source. If sources disagree, the earliest value in this enum wins."""
+    """A host's state according to a discovery source. If sources disagree, the state defined first here wins."""
 
     MEMBER = "member"
     """Active in the failover cluster."""
@@ -65,7 +65,8 @@ class Candidate:
     addresses: tuple[str, ...]
     """The host's addresses. Empty if no source provides one and none of its names resolves.
 
-    Addresses from the sources come first, followed by those resolved from its names, IPv4 before IPv6.
+    They are in the order of the sightings. Within a sighting, the addresses that the source gives come first, followed
+    by those resolved from its names, IPv4 before IPv6. Loopback addresses are omitted unless the host has no others.
     """
     target: str = ""
     """The name or address that other hosts use to reach this host. Also passed to ssh, unless `ssh_name` is set."""

@@ -28,7 +28,7 @@ class MailExchangers:
     """Discovery provider that finds hosts in MX records."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return one sighting per MX record. Raises `Refusal` or `Unavailable` if the lookup fails."""
+        """Return a sighting per MX record that names a host. Raises `Refusal` or `Unavailable` if a lookup fails."""
         return _find(
             inquiry,
             "MX",
@@ -41,7 +41,7 @@ class Services:
     """Discovery provider that finds hosts and ports in SRV records."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return one sighting per SRV record. Raises `Refusal` or `Unavailable` if the lookup fails."""
+        """Return a sighting per SRV record that names a host. Raises `Refusal` or `Unavailable` if a lookup fails."""
         return _find(
             inquiry,
             "SRV",

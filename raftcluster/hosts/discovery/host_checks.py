@@ -114,7 +114,7 @@ def check(
     """Query all `candidates` concurrently and check them. Blocks on SSH, and may be called from any thread.
 
     `here` holds the local host's facts. If the local host has a node, its cluster is the one to join. `realm` is
-    assumed for hosts that are not enrolled in a realm.
+    assumed for hosts that are not enrolled in a realm, or whose realm cannot be detected.
 
     If `strict` is true, unresolvable names raise `BadHost`, and hosts in different realms raise `MixedRealms`.
     Otherwise, these errors are returned in `CheckedHost.failure` and `Checked.mixed`.

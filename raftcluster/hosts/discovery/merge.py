@@ -37,7 +37,7 @@ class _Host:
     sightings: list[Sighting]
     names: list[str]
     addresses: list[str]
-    """Addresses given in the sightings first, then those resolved from the names."""
+    """The addresses of each sighting in turn: first those that it gives, then those resolved from its names."""
 
     @property
     def reachable(self) -> list[str]:

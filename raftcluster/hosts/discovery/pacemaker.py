@@ -3,9 +3,10 @@
 It runs the pacemaker and corosync commands, and falls back to reading corosync.conf. The formats are described in
 crm_node(8), corosync-cmapctl(8), cmap_keys(7), cibadmin(8) and corosync.conf(5).
 
-`crm_node --list` includes past members. A node in corosync's nodelist or in the current membership belongs to the
-cluster; any other is a past member. There may be no nodelist, because corosync can find nodes by multicast. In that
-case an absent node could be either down or a past member, and we treat it as down.
+`crm_node --list` includes past members. A node belongs to the cluster if it is in corosync's nodelist or in the current
+membership, or if it is a pacemaker remote node. Any other node is a past member. There may be no nodelist, because
+corosync can find nodes by multicast. In that case an absent node could be either down or a past member, and we treat it
+as down.
 """
 
 from __future__ import annotations

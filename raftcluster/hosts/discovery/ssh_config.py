@@ -66,7 +66,7 @@ def _has_own_route(candidate: Candidate, login: Login) -> bool:
 
 
 def _with_addresses(candidate: Candidate, route: SshRoute, lookup: NameLookup) -> Candidate:
-    """If the candidate's name does not resolve, fill in the addresses of its ssh_config `HostName`."""
+    """If the candidate has no address, use its ssh_config `HostName` as the target, provided that it resolves."""
     if candidate.addresses or not is_host(route.host):
         return candidate
     found = [route.host] if is_address(route.host) else sorted(lookup.addresses(route.host), key=lambda one: ":" in one)

@@ -35,9 +35,10 @@ def families_with_extensions(listing: Iterable[Json]) -> set[str]:
 
 
 def fill_in(listing: Iterable[Json], family: str, saved: str) -> None:
-    """Replace, in place, the statements of each rule in `listing` that uses an iptables extension.
+    """Replace, in place, the statements of each rule of `family` in `listing` that uses an iptables extension.
 
-    The new statements are parsed from `saved`, the output of the command `SAVE[family]`.
+    The new statements are parsed from `saved`, the output of the command `SAVE[family]`. A chain is skipped if
+    `listing` and `saved` disagree on its number of rules.
     """
     listed: dict[tuple[str, str], list[Json]] = defaultdict(list)
     for each in listing:

@@ -5,11 +5,12 @@ may have flushed the ruleset. It runs on its own thread, whenever the cluster's 
 the nftables table cannot be maintained, the node raises an alarm, records an event and keeps running, since mutual TLS
 authenticates its peers anyway.
 
-The table is created from the stored addresses before the node listens, and every change is a single transaction, so the
-port is never open to everyone. A member may connect from its advertised address or, for example behind a router, from
-the addresses of its invitation and its links. All of these are persisted, so that a DNS failure does not lock members
-out. A member that connects from any other address is blocked. After 15 seconds, its `alone` alarm suggests the command
-that admits it, `raftcluster members move`.
+The table is created from the stored addresses before the node listens, and every change is a single transaction, so
+neither startup nor an update opens the port to everyone. A member may connect from its advertised address or, for
+example behind a router, from the addresses of its invitation and its links. All of these are persisted, so that a DNS
+failure does not lock members out. A member that connects from an address that the table does not admit is blocked, and
+raises the `alone` alarm after 15 seconds of isolation. If that member advertises a new address, the next step in its
+status is the command that admits it, `raftcluster members move`.
 """
 
 from __future__ import annotations
@@ -315,7 +316,7 @@ class AddressCache:
 
 
 def addresses_of(host: str, resolve: Resolve) -> list[str]:
-    """Resolve `host` to a sorted list of addresses. An IP address resolves to itself."""
+    """Resolve `host` to a sorted list of at most `ADDRESSES` addresses. An IP address resolves to itself."""
     try:
         return [nft_address(host)]
     except ValueError:

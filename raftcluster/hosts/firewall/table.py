@@ -2,9 +2,9 @@
 
     table inet raftcluster_<id>
         sets      members4 members6                 addresses of members
-                  invited4 invited6 (with timeouts) and of invited hosts
+                  invited4 invited6 (with timeouts) addresses of invited hosts
         counters  admitted dropped
-        chain     input: accepts packets to the cluster's port from these addresses and from this host, drops all others
+        chain     input: drops packets to the cluster's port unless they come from these addresses or from this host
 
 An `accept` here ends only this chain, and does not override a drop in another table. Nothing can override a drop. The
 chain is stateless, so a removed address is cut off immediately.

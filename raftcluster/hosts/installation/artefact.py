@@ -9,7 +9,8 @@ has one wheel for each of `PYTHONS`.
 
 `build` runs pip, pinned to the locally installed package versions. For a checkout (`pip install --editable`), it builds
 from a copy of the sources to keep the checkout clean. Timestamps are fixed, so the same sources and versions produce
-the same hash. The locally built C extension is included, if there is one. It works with every Python version.
+the same hash. A build from a checkout includes the C extension in use, unless it is stale. The extension works with
+every supported Python version.
 """
 
 from __future__ import annotations
@@ -302,7 +303,11 @@ def _checkout(installed: Distribution) -> Path | None:
 
 
 def _copy(checkout: Path, target: Path) -> Path:
-    """Copy the sources needed to build the wheel, omitting the symlinks that exist for static analysis tools."""
+    """Copy the sources needed to build the wheel to `target`, and return `target`.
+
+    The symlinks that exist for static analysis tools are omitted. The C extension in use is included if it was built
+    from these sources.
+    """
 
     def ignored(folder: str, names: list[str]) -> set[str]:
         return {each for each in names if each.endswith(("__pycache__", ".so")) or is_symlink(Path(folder) / each)}

@@ -1,8 +1,8 @@
 """Detection of clones: hosts whose data directory is a copy of a member on another host.
 
-A clone has the member's identity, and must never be started alongside the original. A host is considered a clone only
-if the member's address is not one of its own and the original is also visible. The address alone proves nothing,
-because members may reach each other through NAT or over another network.
+A clone has the member's identity, and must never be started alongside the original. A host is considered a clone if the
+member's address is not one of its own, its node has no links, and the original is visible elsewhere. The address alone
+proves nothing, because members may reach each other through NAT or over another network.
 """
 
 from __future__ import annotations

@@ -14,9 +14,10 @@ _PLAIN_WORDS: Final = re.compile(r"[A-Za-z0-9:.\[\] -]+")
 
 
 def quarantine_options(statuses: Iterable[Mapping[str, Any]]) -> str:
-    """Return the `serve` options that reproduce these members' quarantine setup.
+    """Return the `serve` options that reproduce the members' quarantine setup, choosing the largest size limit.
 
-    Return "" if any voter has no quarantine, or if the options contain characters that are unsafe in a shell.
+    Only members that are not observers count. Returns "" if there is no such member, if one of them has no quarantine,
+    or if the options contain characters that are unsafe in a shell.
     """
     quarantines = [status.get("quarantine") for status in statuses if status["role"] != "observer"]
     if not quarantines or not all(quarantines):

@@ -3,9 +3,12 @@
 The progress of a push is not recorded anywhere. Each push compares the hosts with the desired state and runs the
 missing steps (see `plan`), so it also completes an interrupted push.
 
-A failure on one host does not affect the others. If the software cannot be installed, a first push removes its changes
-from the host, and a later one leaves the previous release active. Once a host is ready to join, nothing is rolled back,
-because a member may already know about it. The next push completes the join.
+`Rollout` continues with the other hosts if one fails. Its callers stop early if the founder of a new cluster fails, or
+if any host fails during an upgrade.
+
+If the software cannot be installed, a first push removes its changes from the host, and a later one leaves the previous
+release active. Once a host is ready to join, nothing is rolled back, because a member may already know about it. The
+next push completes the join.
 """
 
 from __future__ import annotations
@@ -117,7 +120,7 @@ class Rollout:
 
     artefact: Artefact
     options: str
-    """`serve` options for hosts that do not have any yet."""
+    """`serve` options for hosts that do not have an options file yet."""
     say: Callable[[str, str], None]
     """Progress callback. Receives a host name and a message, and may be called from any thread."""
 

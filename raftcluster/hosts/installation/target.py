@@ -1,4 +1,4 @@
-"""`TargetHost`, the interface to a host during installation. Each operation runs one script on the host as root."""
+"""`TargetHost`, the interface to a host during installation. It works by running scripts on the host as root."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ class TargetHost:
     def arrange(self, artefact: Artefact, options: str) -> None:
         """Create the user, the data directory and the generated files.
 
-        `options` become the host's `serve` options, unless it already has some.
+        `options` become the host's `serve` options, unless its options file already exists.
         """
         self._run(scripts.ARRANGE, artefact.id, [self.place.digest, *self.place.files().values(), options])
 

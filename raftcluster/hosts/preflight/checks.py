@@ -86,9 +86,9 @@ class CheckResult:
     outcome: Outcome
     said: str
     remedy: str = ""
-    """A command that fixes the problem. Set only if the check failed or may have failed.
+    """How to fix the problem, usually as a command. Set only if the check failed or may have failed.
 
-    Run it in a root shell on that host, unless it says otherwise.
+    Run the command in a root shell on that host, unless the remedy says otherwise.
     """
 
 
@@ -368,7 +368,7 @@ def _port_findings(
 ) -> tuple[Finding, Finding]:
     """Return the findings for the host's inbound and outbound connections.
 
-    `opening` maps each blocked host to the commands that open its port.
+    `opening` maps each host's name to the remedies from its firewall check, or to "" if there are none.
     """
     name = host.name
     port = host.candidate.port

@@ -1,8 +1,8 @@
 """Fact gathering: `query` runs one shell script on a host and returns what the host reports about itself.
 
-The script needs only a POSIX shell, writes nothing and prints no secrets. It reads only the realm from a keytab. In its
-output, a line `= name` starts a value, whose lines follow, each indented by a tab. Values that the host cannot
-determine are omitted.
+The script needs only a POSIX shell, writes nothing and prints no secrets. From a keytab, it extracts only the realm. In
+its output, a line `= name` starts a value, whose lines follow, each indented by a tab. Values that the host cannot
+determine are empty or omitted.
 
 A host's trust realm is the Kerberos realm in which it is enrolled: the realm shown by `realm list`, or else that of the
 first keytab entry. A host that is not enrolled is `standalone`. The domain in a host name proves nothing.
@@ -26,7 +26,7 @@ from raftcluster.hosts.script_files import read_script
 
 STANDALONE: Final = "standalone"
 UNREADABLE: Final = "unreadable"
-"""What the script prints for a keytab that only root can read."""
+"""What the script prints for a keytab that the account may not read, or that is empty or in an unknown format."""
 GREETING: Final = "raftcluster-probe 1"
 PYTHON: Final = (3, 11)
 """The oldest supported Python version."""
@@ -95,7 +95,11 @@ class HostFacts:
     node: dict[str, Any] | None
     """The contents of node.json in the data directory."""
     directory: str
-    """The data directory's state: "yes" (it has a VERSION file), "unknown" (this account may not read it) or ""."""
+    """The data directory's state.
+
+    It is "yes" if the directory has a VERSION file, "unknown" if it exists but the account would need root access to
+    tell, and "" otherwise.
+    """
     version: str
     """The installed version of raftcluster."""
     realm: str | None
@@ -123,7 +127,7 @@ def query(shell: Shell, directory: str) -> HostFacts:
 def realm_of(shell: Shell) -> str:
     """Return the host's trust realm.
 
-    Raises `MissingPrivilege` if only root can determine the realm, in addition to the errors of `query`.
+    Raises the errors of `query`, and `MissingPrivilege` if the realm depends on a keytab that is `UNREADABLE`.
     """
     facts = _query(shell, _BEGIN + _REALM)
     if facts.realm is None:

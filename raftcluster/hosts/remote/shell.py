@@ -83,7 +83,10 @@ class RunningCommand:
             os.write(self._process.stdin.fileno(), stdin.encode())
 
     def line(self, seconds: float) -> str:
-        """Return the next line of output, or "" at end of file. Raises `Unavailable` on a timeout."""
+        """Return the next line of output. Raises `Unavailable` on a timeout.
+
+        Returns "" at end of file, or if the line is longer than about `LINE_BYTES`.
+        """
         end = time.monotonic() + seconds
         while (line := self._read_line(end, seconds)) is not None:
             if self._mark and line.endswith(self._mark):

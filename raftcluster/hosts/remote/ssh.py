@@ -224,7 +224,7 @@ class Ssh:
         return parse_keys(lines)
 
     def remedy(self, failure: Failure) -> str:
-        """Return a command that fixes `failure` or helps to diagnose it."""
+        """Return advice on how to fix or diagnose `failure`, usually with a command."""
         login = self.login
         route = self.route()
         file = str(route.known_hosts.expanduser())

@@ -1,4 +1,4 @@
-"""Alarms: conditions that need an operator. Each alarm is announced once for the whole cluster.
+"""Alarms: conditions that need an operator. Each is announced once per cluster, or per side of a partition.
 
 `catalogue` lists every kind of alarm. A node's components report their current faults through `troubles()`, and a fault
 that persists becomes an alarm. The thread in `monitor` loops over these steps:
@@ -10,7 +10,7 @@ that persists becomes an alarm. The thread in `monitor` loops over these steps:
    `debouncer` to wait until a condition has persisted, and `ledger` to remember what was announced.
 4. `outlets` runs the operator's alarm command and publishes a notification.
 
-`alarm` defines the alarm type. `fitness` decides from a status whether the node can do its job, mainly from the age
-that `sampler` measures. `health` combines that result with the alarms, for monitoring systems. `first_cause` chooses
-the operator's next step.
+`alarm` defines the alarm type. `fitness` decides from a status whether the node can do its job, mainly from how long
+ago the node was last up to date. `health` combines that result with the alarms, for monitoring systems. `first_cause`
+chooses the operator's next step.
 """

@@ -40,14 +40,18 @@ class AlarmKind:
     unready: Unready | None = None
     """If set, the alarm makes the affected node unready."""
     is_measured: bool = False
-    """True if `conditions` detects the alarm in the node's samples, False if a component of the node reports it."""
+    """Whether `conditions` detects the alarm in the node's samples.
+
+    Most other alarms are reported by a component of the node. `storage` comes from both sources.
+    """
     is_shared: bool = False
     """Whether several nodes report the same fault, which then counts as one cluster-wide alarm."""
 
     rank: int = 0
     """The alarm's place in the causal order. An alarm of a lower rank may be the cause of this one.
 
-    The operator's next step therefore addresses the alarm with the lowest rank.
+    The operator's next step therefore addresses the alarm with the lowest rank, unless there are connectivity problems
+    or missing members, which come first.
     """
     is_obstacle: bool = False
     """Whether the alarm explains why members cannot connect. If so, it is addressed before any missing members."""
