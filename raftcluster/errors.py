@@ -4,10 +4,11 @@
 * `OutcomeUnknown`: It may have been applied. Retry with the same request id, or read the state to find out.
 * `Rejected`: It was not applied, and never will be in this form.
 
-Two subclasses are exceptions to the rule of their base class, so catch them first:
+Three subclasses are exceptions to the rule of their base class, so catch them first:
 
 * `InProgress`, an `Unavailable`: It was committed, and the cluster is still carrying it out.
 * `TryAgain`, a `Rejected`: It was not applied, but may succeed later.
+* `NotRunning`, both a `Rejected` and an `Unavailable`: It was not sent, and may succeed once the node has started.
 
 A `Refusal` is a kind of `Rejected` caused by the environment, such as a directory, a port, a certificate or a disk. An
 error's `subject` names what it is about, and its `remedy` suggests a fix.
@@ -131,13 +132,19 @@ class DataVersion(StorageRefusal):
 
 
 class StorageFull(StorageRefusal):
-    """The disk or the database is full. The node answers reads, but neither votes nor writes until there is space."""
+    """The disk or the database is full.
+
+    If the node cannot write its own data, it answers reads, but neither votes nor writes until there is space.
+    """
 
     code = "storage-full"
 
 
 class StorageFailed(StorageRefusal):
-    """A write or an fsync failed. The node has stopped: repair the disk, then restart it."""
+    """Stored data is damaged or cannot be read or written, or the node has hit an unexpected fatal error.
+
+    If the node has stopped, apply the error's remedy, such as repairing the disk, then restart it.
+    """
 
     code = "storage-failed"
 

@@ -1,7 +1,8 @@
 """Audit trails: the numbered changes that operators and applications have made to a state machine.
 
-A trail is read in two ways. `Node.audit` merges the newest changes of all trails, and each node records every change as
-an event, including changes made while the node was down. Both show what was changed, but never a secret value.
+A trail is read in two ways. `Node.audit` merges the newest changes of all trails, and each node records the changes
+since it joined as events. These include changes made while the node was down, as long as the trail still has them. Both
+ways show what was changed, but never a secret value.
 """
 
 from __future__ import annotations

@@ -211,7 +211,7 @@ class CoreNodeApi(Closing):
             machine: The name of the state machine.
             command: The command, as a plain value. It is copied.
             callback: Called once on the tick thread, with `(result, None)` or `(None, error)`. It must not block. The
-                errors are the same as for `propose`.
+                errors are the same as for `propose`. If the node stops first, it may be called on another thread.
             id: A request id, which is a UUID or 16 bytes. By default the node generates one, even inside `once`.
             deadline: The timeout for the outcome, in seconds.
 
@@ -243,7 +243,7 @@ class CoreNodeApi(Closing):
             commands: The commands, as plain values. They are copied.
             callback: Called once on the tick thread as `callback(values, errors)`. It must not block. `values` holds
                 the result of each command, or None for one that failed. `errors` maps the position of each failed
-                command to its error.
+                command to its error. If the node stops first, the callback may be called on another thread.
             ids: A request id or None for each command.
             deadline: The timeout for the outcomes, in seconds.
 
@@ -321,6 +321,8 @@ class CoreNodeApi(Closing):
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
         """Register a function to be called after each log entry that contains a command for a state machine.
 
+        The function is also called after the node has replaced its tables with a snapshot.
+
         Args:
             machine: The name of the state machine.
             callback: Called with the entry's index. It runs on the tick thread, so it must do no more than signal
@@ -355,7 +357,7 @@ class CoreNodeApi(Closing):
         """Transfer leadership to another member, and wait until that member is the leader.
 
         The request is committed first, so that it appears in the audit trail. For the next 15 minutes, leadership is
-        not moved to a closer or a preferred member.
+        not moved to a closer or a preferred member, unless the preferred members are changed in the meantime.
 
         Args:
             node: The name or id of the new leader. If that member is already the leader, nothing happens. By default,

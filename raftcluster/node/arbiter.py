@@ -40,7 +40,7 @@ def arbiters(links: Links, facts: Mapping[str, Any]) -> set[str]:
 
 
 class Arbiter(Background):
-    """Hands off leadership whenever this node has it. The thread runs only if the node is an arbiter."""
+    """Hands off leadership as soon as a suitable voter can take it. The thread runs only on an arbiter."""
 
     def __init__(self, runtime: Runtime, links: Links, facts: Mapping[str, Any]) -> None:
         super().__init__(

@@ -1,7 +1,8 @@
 """The auditor: a thread that records events about the cluster as this node sees it.
 
-It is woken by log entries, leadership changes and `post`. It compares the members and certificates with the state that
-it last saw, has `ChangeFeed` record the new changes of each state machine, and tracks the leader.
+It is woken by commands of the `cluster` state machine, leadership changes and `post`, and otherwise runs every
+`INTERVAL_SECONDS`. It compares the members and certificates with the state that it last saw, has `ChangeFeed` record
+the new changes of each state machine, and tracks the leader.
 
 The state is saved only after its events are recorded, so a crash in between duplicates an event rather than losing it.
 """
@@ -47,13 +48,13 @@ GATHER_SECONDS: Final = 0.1
 Such entries come in bursts: a new generation of certificates takes a dozen.
 """
 POLL_SECONDS: Final = 5.0
-"""Interval at which all audit trails are read. A trail with `is_polled` is read at no other time."""
+"""Interval at which all audit trails are read. Trails without `is_polled` are also read after their commands."""
 LEADERLESS_SECONDS: Final = 2.0
 """Time without a leader after which an event is recorded. An election takes less."""
 START_ATTEMPTS: Final = 5
 """Number of attempts that a new node makes to read the baseline for its events. Reads can time out on a busy host."""
 REFUSED_HOSTS: Final = 256
-"""Maximum number of refused hosts that are remembered in order to suppress duplicate events."""
+"""Maximum number of refusals, as (code, address) pairs, that are remembered in order to suppress duplicate events."""
 
 Leadership = Callable[[], tuple[str | None, int]]
 """A function that returns the leader's id (or None) and the term. It raises an error if the node has stopped."""
@@ -138,7 +139,7 @@ class Auditor(Background):
         self._wake.set()
 
     def post_start(self, product: str, address: Address) -> None:
-        """Queue the `node-started` event and, if the software was installed over SSH, one that names the artifact."""
+        """Queue the `node-started` event, and `node-artefact` if a push or the Debian package installed raftcluster."""
         self.post("node-started", version=product, listen="{}:{}".format(*address))
         if pushed := artefact.running():
             self.post("node-artefact", artefact=pushed)

@@ -176,6 +176,9 @@ class Extensions:
 
         `check` validates the results of an application's extensions, and `taken` are the keys that the core already
         uses. If a hook itself requests the node's status, the previous results are used, to avoid infinite recursion.
+
+        If a built-in hook raises `Unavailable`, its previous result is used, unless `may_be_stale` is false. In that
+        case the error propagates.
         """
         answers = []
         for extension in self._with_hook(name):

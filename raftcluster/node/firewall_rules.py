@@ -114,7 +114,7 @@ def _joined_from(members: Iterable[Member], invitations: Iterable[Invitation]) -
 
 
 def _former_hosts(directory: DataDirectory) -> frozenset[str]:
-    """Return the member hosts of the destroyed clusters whose tombstones this node keeps."""
+    """Return the member hosts named in the tombstones that this node keeps, ignoring those older than `FORMER_DAYS`."""
     hosts = set()
     for archive in archives(directory.path):
         for statement in archive.statements(FORMER_DAYS * 86_400):

@@ -91,7 +91,7 @@ class Readiness:
             self._sleep(0.05)
 
     def _wait_for_defaults(self, view: ClusterView) -> None:
-        """In a single-node cluster, wait until the reconciler has enabled the default features."""
+        """In a single-node cluster, wait up to `CALL_SECONDS` for the reconciler to enable the default features."""
         end = time.monotonic() + limits.CALL_SECONDS
         defaults = self._default_features
         wanted = {*defaults} & {*reportable(view, self._features, defaults)}

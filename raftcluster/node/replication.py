@@ -229,8 +229,9 @@ class Replication:
         self.runtime.notify_applied(entry, machines)
 
     def _on_checkpoint(self) -> None:
-        """Once a checkpoint holds the results of a migration, accept peers that know only the new schema.
+        """Handle a new checkpoint: record the log's first index, and advance any migration.
 
+        Once a checkpoint holds the results of a migration, this node accepts peers that know only the new schema.
         `lifecycle.machine_set` explains the steps of a migration.
         """
         self._first_index = self.replica.journal.first_index

@@ -52,7 +52,10 @@ def _log_held_back(lag_ms: float) -> None:
 
 
 def _can_jump(replica: Replica) -> bool:
-    """Return True if cluster time can jump without cutting short a lease, an invitation or a certificate renewal."""
+    """Return True if cluster time can jump without cutting short a lease, an invitation or a certificate renewal.
+
+    Returns False while the log has unapplied entries, because the tables may then be outdated.
+    """
     if not _has_applied_all(replica):
         return False
     now = replica.time()

@@ -28,7 +28,7 @@ class Debouncer:
     def step(
         self, now: float, found: Iterable[AlarmCondition], known: Mapping[Key, ClusterAlarm]
     ) -> list[ClusterAlarm]:
-        """Return the active alarms, given the conditions that were `found` at time `now`.
+        """Return the active alarms, at most `limits.ALARMS`, given the conditions that were `found` at time `now`.
 
         If a condition's alarm is already in `known`, it is raised immediately, without waiting for its hold time.
         """

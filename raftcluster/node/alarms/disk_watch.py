@@ -35,8 +35,8 @@ class DiskSpace(NamedTuple):
 class DiskWatch(Background):
     """Probes the disk periodically on its own thread. Any thread may read the results.
 
-    A probe reads the free space, blocks while the file system is frozen, and fsyncs a file. Some probes first update
-    the file's modification time. All of these calls work even on a full disk.
+    A probe reads the free space, makes a call that blocks while the file system is frozen, and fsyncs a file. In some
+    probes, the second call is an update of the file's modification time. All of these calls work even on a full disk.
     """
 
     def __init__(self, file: Path) -> None:

@@ -52,11 +52,14 @@ STEP_SECONDS: Final = 0.5
 CLOSE_SECONDS: Final = 5.0
 """How long `close` waits for each helper thread."""
 RETRY_SECONDS: Final = (5.0, 30.0)
-"""Delays between attempts to run the operator's command."""
+"""Delays between attempts to run the operator's command. The first also applies after a failed notification."""
 LOOKUP_SECONDS: Final = 60.0
 """Interval between lookups of the peers' host names while all is well."""
 LOOKUP_AGAIN_SECONDS: Final = 3.0
-"""Interval between lookups while a name does not resolve, this host's address is lost, or a voter has no link."""
+"""Interval between lookups while something is wrong.
+
+It applies while a name does not resolve, this host's address is lost, or a peer other than an observer has no link.
+"""
 STREAM_AGAIN_SECONDS: Final = 3.0
 """Retry interval for opening a stream to a linked peer after a failed attempt."""
 
@@ -255,7 +258,7 @@ class AlarmMonitor(Background):
                 self._jobs[name] = job
 
     def _run_commands(self, command: str) -> None:
-        """Run the operator's command for each announced change in turn. Retry it if it fails."""
+        """Run the operator's command for each announced change in turn, retrying a failed command up to twice."""
         while self._announced:
             change = self._announced.popleft()
             for pause in (*RETRY_SECONDS, None):

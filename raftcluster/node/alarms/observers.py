@@ -33,9 +33,9 @@ def join_observers(alarms: Iterable[ClusterAlarm], observers: Collection[str]) -
 
 
 def split_observers(shown: Iterable[ClusterAlarm], alarms: Iterable[ClusterAlarm]) -> list[ClusterAlarm]:
-    """Undo `join_observers`: return `shown` with each aggregated warning replaced by the per-host alarms behind it.
+    """Return `shown` with each `observers-CODE` warning replaced by the entries of `alarms` that have that code.
 
-    The per-host alarms are taken from `alarms`.
+    This undoes `join_observers`, except that `observers-down` stays aggregated.
     """
     by_warning: dict[str, list[ClusterAlarm]] = {}
     for alarm in alarms:

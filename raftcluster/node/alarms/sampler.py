@@ -114,9 +114,10 @@ class NodeSampler:
         return replace(sample, troubles=with_remedies(sample))
 
     def look_up(self) -> None:
-        """Resolve the peers' host names, and record the failures for later samples. Blocks on DNS.
+        """Resolve the peers' host names, and check that this host still has its own address. Blocks on DNS.
 
-        Otherwise, an established link would hide that a name is gone until the link has to be reestablished.
+        Later samples report the results. Without these lookups, a name that no longer resolves would go unnoticed until
+        its link had to be reestablished.
         """
         members = {}
         for peer in self._mesh.peers.values():

@@ -32,11 +32,14 @@ from raftcluster.node.alarms.observers import join_observers
 from raftcluster.node.alarms.progress import CheckHistory, LogHistory
 
 ALARM_STALL_SECONDS: Final = 3.0
-"""Threshold for the gap between two samples, above which this node is assumed to have been stalled."""
-ALARM_STALL_COUNTS_SECONDS: Final = 0.5
-"""Disk wait to count for a write that is still pending when this node resumes after a stall.
+"""Threshold for the gap between two samples, above which this node is assumed to have been stalled.
 
-The stall itself is not counted, but the node must have been running for a moment at its end.
+It is also how long a peer stays in this node's `_Report.links` after its last direct message.
+"""
+ALARM_STALL_COUNTS_SECONDS: Final = 0.5
+"""Seconds that are added to the wait of a pending disk write when this node resumes after a stall.
+
+The stall's full length is not counted, but the node must have been running for a moment before it took the sample.
 """
 LATE_CHECKS_SHARE: Final = 0.1
 """Share of late checks that raises an alarm. A leader change stays below it."""
@@ -69,8 +72,8 @@ class _Report(NamedTuple):
 class AlarmTracker:
     """Merges a node's own findings with the reports of its peers.
 
-    Times are in seconds on a monotonic clock. Only one thread calls the methods, but any thread may read `alarms`,
-    `shown`, `own`, `reached` and `full`.
+    Times are in seconds on a monotonic clock. Any thread may call `lately_linked`, and read `alarms`, `shown`, `own`,
+    `reached` and `full`. Only one thread calls the other methods.
     """
 
     def __init__(self, me: str, name: str, now: float, has_command: bool, stored: Iterable[AlarmChange] = ()) -> None:
@@ -223,7 +226,8 @@ class AlarmTracker:
     def _discount_own_stall(self, sample: NodeSample, before: float) -> NodeSample:
         """Return the sample with `disk_wait` limited to the time for which this node was actually running.
 
-        A process that is paused during a write cannot tell when the disk responded.
+        A process that is paused during a write cannot tell when the disk responded. The limit does not apply while this
+        node's `storage` alarm is active.
         """
         gap = self._now - before
         if gap > ALARM_STALL_SECONDS:
