@@ -135,7 +135,10 @@ class LinkInfo:
     distance: float | None = None
     """Minimum round-trip time over the last few minutes in seconds, as measured by the kernel, or None."""
     line_round_trip: float = 0.0
-    """Current round-trip time of the network path in seconds, regardless of how busy the two nodes are."""
+    """Current round-trip time of the network path in seconds, regardless of how busy the two nodes are.
+
+    It is 0 if the kernel does not report it.
+    """
 
 
 class MessageStream(Protocol):

@@ -91,7 +91,7 @@ class Reconnector(Background):
             raise Unavailable(text, subject=self.node_id, remedy="allow this process more threads") from error
 
     def replace_link(self) -> None:
-        """Dial now, even if there is already a link. Thread-safe."""
+        """Request a new dial without backoff, even if a link that this node dialed is still up. Thread-safe."""
         with self._condition:
             self._wanted = True
         self.hurry()

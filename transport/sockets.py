@@ -218,7 +218,7 @@ def finish_sending(sock: Socket) -> None:
 
 
 def unacknowledged(sock: Socket) -> int:
-    """Return the number of bytes sent over TCP that the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
+    """Return how many bytes written to a TCP socket the peer's host has not acknowledged (SIOCOUTQ, tcp(7))."""
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
 

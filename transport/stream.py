@@ -71,10 +71,11 @@ class Stream:
             self._write(deadline)
 
     def send(self, value: Value, timeout: float = limits.FRAME_SECONDS) -> None:
-        """Send one value within `timeout` seconds. Raises `Unavailable` if the connection is lost or too slow.
+        """Send one value within `timeout` seconds.
 
         Sending is paced to the capacity of the network path, so that the cluster's other messages do not queue behind
-        it.
+        it. Raises `Unavailable` if the connection is lost or too slow, and `FrameError` if the value does not fit into
+        a frame.
         """
         try:
             self.channel.write(frames.encode(value))

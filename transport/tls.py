@@ -13,8 +13,8 @@ The TLS contexts of `Credentials` follow these rules:
 * Among members, a certificate is valid as long as its generation is trusted and its key is pinned, regardless of its
   dates. Renewal needs links, so a cluster that was switched off until all its certificates expired, or that minted them
   while its clocks were ahead, could otherwise never renew them.
-* The server requests a certificate, but also accepts a peer without one (`CERT_OPTIONAL`). Such a peer can only join.
-  An invalid certificate fails the handshake.
+* The server requests a certificate, but also accepts a peer without one (`CERT_OPTIONAL`). Such a peer can only join
+  or make public queries. An invalid certificate fails the handshake.
 
 A TLS 1.3 client finishes its handshake before the server has verified the client's certificate. Only the server's
 hello, read through the channel, proves that the certificate was accepted.

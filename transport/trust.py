@@ -79,7 +79,10 @@ class Trust:
         self._about = {**self._about, **about}
 
     def admit(self, certificate: PeerCertificate) -> Peer:
-        """Return the member with this certificate. Raises `Refused` if its holder is not, or no longer, a member."""
+        """Return the member with this certificate.
+
+        Raises `Refused` if its holder is not a current member, its key is not pinned, or its generation is not trusted.
+        """
         subject = certificate.subject
         if subject.generation not in self.credentials.roots:
             trusted = ", ".join(map(str, sorted(self.credentials.roots)))

@@ -99,7 +99,10 @@ class Pushed:
     left_out: tuple[tuple[str, str], ...] = ()
     """The skipped hosts, as (name, reason) pairs."""
     members: tuple[dict[str, Any], ...] = ()
-    """The cluster's members after the call, as listed in its status. Set only by `setup` and `install`."""
+    """The cluster's members after the call, as listed in its status.
+
+    Set only by `setup` and `install`, and empty with `check=True` or if the hosts were not joined to a cluster.
+    """
 
     @property
     def error(self) -> RaftclusterError | None:

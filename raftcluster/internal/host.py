@@ -103,8 +103,9 @@ class Host(Protocol):
     instead. A node checks this against the last 16 MiB of the commands that it has applied since startup or had in its
     log at startup.
 
-    The cluster keeps the results of its last 65,536 commands. If an older command ended in `OutcomeUnknown`, a retry on
-    the same node ends the same way. On another node, or after a restart, the retry is applied again.
+    The cluster keeps the results of its last 65,536 commands, up to 64 MiB in total. If an older command ended in
+    `OutcomeUnknown`, a retry on the same node ends the same way. On another node, or after a restart, the retry is
+    applied again.
     """
 
     @property
@@ -185,11 +186,11 @@ class Host(Protocol):
         """The asyncio version of `query`."""
 
     def on_apply(self, machine: str, callback: Callable[[int], None]) -> None:
-        """Register `callback(index)` to be called after each log entry that changes the tables of `machine`.
+        """Register `callback(index)` to be called after each log entry that applies a command to `machine`.
 
-        The callback runs on the tick thread, so it must do no more than signal another thread. If it raises
-        `DataVersion`, the node stops; other exceptions are logged. A callback cannot be removed, so register one per
-        API object, not one per caller.
+        It is also called after a snapshot has replaced the tables. The callback runs on the tick thread, so it must do
+        no more than signal another thread. If it raises `DataVersion`, the node stops; other exceptions are logged. A
+        callback cannot be removed, so register one per API object, not one per caller.
         """
 
 

@@ -41,7 +41,10 @@ def start_questions(
 def answers_within(
     questions: Mapping[Member, Future[Answer]], seconds: float, is_stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[tuple[Member, Answer]]:
-    """Yield (member, answer) pairs as the answers arrive, for at most `seconds`, which may be infinite."""
+    """Yield (member, answer) pairs as the answers arrive, for at most `seconds`, which may be infinite.
+
+    The wait ends early once `is_stopped` returns True.
+    """
     end = time.monotonic() + seconds
     awaited = {question: member for member, question in questions.items()}
     while awaited and not is_stopped():

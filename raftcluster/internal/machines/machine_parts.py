@@ -44,7 +44,10 @@ def is_name(name: Value, most: int) -> bool:
 
 
 def check_text(what: str, text: Value, most: int, *, empty: bool = True) -> None:
-    """Raise `Rejected` unless `text` is a string of at most `most` bytes in UTF-8."""
+    """Raise `Rejected` unless `text` is a string of at most `most` bytes in UTF-8.
+
+    With `empty=False`, an empty string is rejected too.
+    """
     try:
         fits = type(text) is str and (empty or bool(text)) and len(text.encode()) <= most
     except UnicodeEncodeError:
@@ -81,7 +84,7 @@ def by_code(error: RaftclusterError, kinds: Mapping[str, type[Rejected]]) -> Raf
 
 
 TEXT_BYTES = (100, 1_200, 400, 800)
-"""Maximum lengths of a stored rejection's code, message, subject and remedy."""
+"""Maximum lengths of a stored rejection's code, message, subject and remedy, in bytes of UTF-8."""
 
 
 def stored_texts(error: Rejected) -> list[str]:

@@ -39,7 +39,7 @@ class Launcher:
     """Builds the commands that control the node on this host, and the nodes on other hosts.
 
     The default is a host with the systemd service. If this host has that service, other hosts are assumed to have it
-    too. Otherwise nothing is known about them, and their commands are only instructions in words.
+    too. Otherwise nothing is known about them, so starting or stopping their nodes is only described in words.
     """
 
     me: str = ""

@@ -1,8 +1,9 @@
 """Adaptive chunk sizes for uploading a large document through the log, so that other commands are not delayed much.
 
-An upload sends one command per step, and waits until that command has reached all linked members except observers and
-unresponsive (*frozen*) ones. The fastest step so far gives the fixed cost of network latency and disks. Any additional
-time that a step takes is time during which its bytes saturated a network path.
+A paced upload sends one command per step. It then waits, for up to `PEERS_SECONDS`, until that command has reached all
+linked members except observers and unresponsive (*frozen*) ones. The fastest step so far gives the fixed cost of
+network latency and disks. Any additional time that a step takes is time during which its bytes saturated a network
+path.
 """
 
 from __future__ import annotations

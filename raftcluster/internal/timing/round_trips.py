@@ -37,7 +37,10 @@ With a longer round trip, greylist checks on a follower could hardly meet their 
 
 
 def stretched(seconds: float, count: float, round_trip: float) -> float:
-    """Return a timeout that is `seconds` on a LAN, but at least `count` round trips."""
+    """Return a timeout that is `seconds` on a LAN, but at least `count` round trips.
+
+    `round_trip` is capped at `LONGEST_SECONDS`.
+    """
     return max(seconds, count * min(round_trip, LONGEST_SECONDS))
 
 

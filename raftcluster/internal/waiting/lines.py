@@ -36,7 +36,7 @@ RETRY_SECONDS: Final = 0.1
 SHORTEST_PAUSE_SECONDS: Final = 0.01
 """Delay after an unsuccessful attempt, because the time on the waiter's node may be ahead of the leader's."""
 INVITED: Final = 8
-"""Maximum number of waiters in one queue that may try to acquire the resource concurrently.
+"""Maximum number of waiters that the head of a queue invites to make an attempt at the same time.
 
 An unrelated read has to wait while the nodes apply the waiters' commands, and also needs one of the loop's
 `CALLS_AT_ONCE` slots. `benchmarks.waiting` measures that delay.
