@@ -127,7 +127,7 @@ class TickHost(Host, Protocol):
         """Schedule `work` on the tick thread, to run before that thread sends the commands that it has collected."""
 
     def outage(self) -> Outage | None:
-        """Return the current outage, or None if this node is in contact with a leader."""
+        """Return the current outage, or None while a leader is committing entries and this node keeps up with it."""
 
     def has_cluster_time(self) -> bool:
         """Return True if this node has received the cluster time since it started. Call it inside a `query`.
@@ -268,7 +268,7 @@ class PagePart(NamedTuple):
 
     A part may define these functions:
 
-    * `showOverview(overview)` is called every two seconds with `Node.overview`.
+    * `showOverview(overview)` is called with `Node.overview` every two seconds, or every 30 in a hidden tab.
     * `clear()` is called when the user signs out, and removes any secret data.
     * `memberFacts(member)` returns pairs of a name and a string, for the card of a member that responds.
     * `outageNote(member)` returns a sentence about the page's own member, shown while there is no leader.
@@ -292,10 +292,10 @@ class PagePart(NamedTuple):
 
 
 class RecordedFiles(ABC):
-    """Files that an extension keeps in its folders, each of which has a record in a replicated table.
+    """Files that an extension keeps in its folders. Each file has a record in a replicated table.
 
-    A backup made `with_mail` contains the files that have a record in it. The methods run on the backup's thread, and
-    may block.
+    A backup made `with_mail` contains the files whose records are in that backup. The methods run on the backup's
+    thread unless they specify otherwise, and may block.
     """
 
     name: str
@@ -349,8 +349,8 @@ class RecordedFiles(ABC):
     def count_only_on(self, node_id: str) -> int:
         """Return the number of recorded files that the member `node_id` has and no other responding member has.
 
-        `members.remove` calls this for a running member, on its caller's thread, and refuses the removal unless the
-        number drops to 0.
+        Unless the removal is forced, `members.remove` calls this for a running member, on its caller's thread. It
+        refuses the removal if the number does not drop to 0.
         """
         return 0
 
@@ -445,8 +445,8 @@ class Extension:
         """Return the extension's current faults, as a mapping from code to a message that includes the remedy.
 
         Called twice a second, and for each status. A fault that persists for two seconds becomes an alarm on all
-        members until it clears. A code consists of up to 63 lowercase letters, digits, `_` and `-`. Prefix it with the
-        extension's name.
+        members until it clears. A code starts with a letter, and consists of up to 63 lowercase letters, digits, `_`
+        and `-`. Prefix it with the extension's name.
         """
         return {}
 
@@ -465,8 +465,9 @@ class Extension:
     def worker_facts(self) -> Mapping[str, Value]:
         """Return facts that workers need even while the node is down. Workers find them in `Worker.about`.
 
-        Called once a second. If the hook times out or raises `Unavailable`, its previous result is kept. After any
-        other error, or an invalid result, its keys are missing from `Worker.about` until it works again.
+        Called once a second if the node has a worker socket. If the hook times out or raises `Unavailable`, its
+        previous result is kept. After any other error, or an invalid result, its keys are missing from `Worker.about`
+        until it works again.
         """
         return {}
 

@@ -75,7 +75,8 @@ class Client(CoreClient):
             A summary of the file.
 
         Raises:
-            Unavailable: The node disconnected during the backup. No file is left behind.
+            Unavailable: There is no quorum and `local` is not set, or the node disconnected during the backup. No file
+                is left behind.
             BackupIncomplete: No intact copy of some held messages was available. The file is written without them.
         """
         try:

@@ -5,7 +5,7 @@
 
 A node does not interfere with its host process. Importing it has no side effects, no thread runs before `open`, no
 signal handler is installed, only "raftcluster.*" loggers are used, and `close` leaves nothing behind. In a forked
-child, every call raises `Rejected`.
+child, calls to the cluster raise `Rejected`, and `close` does nothing.
 """
 
 from __future__ import annotations

@@ -28,8 +28,8 @@ class Service(CoreService[Node]):
 
     Entering the block waits up to 10 s for a quorum before the policy server starts listening. Without a quorum, the
     policy server answers according to the setting `on_unavailable`. `status` works from the start. Entering raises the
-    errors of `Node.open`, as well as `AddressInUse` and `MissingPrivilege`. A cluster without mail has no policy
-    server.
+    errors of `Node.open`, as well as `AddressInUse` and `MissingPrivilege`. There is no policy server on an arbiter,
+    or in a cluster without mail.
 
     If the node has just joined, or has given up its vote, entering also waits until the node is a voter. If it still
     has no vote 10 s after it started, the service logs a warning and continues. The servers already answer during this

@@ -9,7 +9,7 @@
 
 When the node restarts, the worker reconnects and retries its pending calls with the same request ids, so each takes
 effect only once. The exceptions are `quarantine.release`, `quarantine.release_many` and `greylist.renew_exemptions`,
-which cannot be retried and raise `OutcomeUnknown`. The node's records arrive as dicts, except for verdicts and leases.
+which cannot be retried and raise `OutcomeUnknown`. Structured results arrive as dicts, except for verdicts and leases.
 """
 
 from __future__ import annotations

@@ -155,8 +155,8 @@ def join(
             each one that is replaced or does not answer.
 
     Returns:
-        An object with the new member's `node_id`, the `cluster`'s name, the `cluster_id`, the certificate `generation`
-        and the names of the `members`.
+        A `Joined` with the new member's `node_id`, the name of the `cluster`, the `cluster_id`, the certificate
+        `generation` and the names of the `members`.
 
     Raises:
         Rejected: An argument is invalid, or the cluster does not admit the node. For example, the token has expired or

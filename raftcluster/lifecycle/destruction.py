@@ -80,7 +80,7 @@ class ClusterDestruction:
         on_destroyed: Callable[[], None],
         notes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
-        """Connect to the node.
+        """Store the parts of the node that the destruction needs.
 
         `on_destroyed` must close the node and remove its data, from another thread. `notes` returns the notes that the
         node's extensions have for the operator.
@@ -158,7 +158,10 @@ class ClusterDestruction:
         return event_id
 
     def _check_not_working(self, node: Mapping[str, Any]) -> None:
-        """Raise `Rejected` if this node is a member of a cluster that has a quorum."""
+        """Raise `Rejected` if this node is a member of a cluster that has a quorum.
+
+        The exception is a cluster that is being destroyed, but has too few members up to sign its tombstone.
+        """
         view = self._view_with_quorum()
         if view is None or self._host.id not in view.live():
             return
@@ -219,7 +222,7 @@ class ClusterDestruction:
         return [str(each) for each in steps]
 
     def answer_plan(self, request: Value) -> Value:
-        """Answer a member's request for this node's plan. Return None if `request` is a different request."""
+        """If `request` asks for this node's teardown plan, return the answer. Otherwise return None."""
         for keep_software, known in _PLAN_REQUESTS.items():
             if request == known:
                 return {"answer": [*self.steps(keep_software)]}
@@ -274,7 +277,10 @@ class ClusterDestruction:
 
 
 def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> list[str]:
-    """Describe what `finish` does with the node in `path`. `node` is the content of its node.json."""
+    """Describe the steps that `finish` and the removal of the installed software take for the node in `path`.
+
+    `node` is the content of its node.json.
+    """
     mark = Mark.of_node(path, node).file
     table = table_name(node["node_id"])
     steps = [f"delete the nftables table inet {table}" if node.get("firewall") else "no firewall table to delete"]
@@ -340,8 +346,9 @@ def start_teardown(work: Callable[[], None]) -> None:
 def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
     """Complete the teardown of a node whose directory is marked as destroyed.
 
-    This removes the node's firewall table, its membership mark (see `forming.mark`), its data, and the directory. Safe
-    to retry after an interruption or an error. Does nothing if the directory is not marked.
+    This removes the node's firewall table, its membership mark (see `forming.mark`) and its data. The directory is
+    removed too, unless it existed before the node was created. Safe to retry after an interruption or an error. Does
+    nothing if the directory is not marked.
 
     Raises:
         Refusal: The firewall table or a file cannot be removed, and the directory stays marked. If only the firewall
@@ -419,8 +426,9 @@ def bury(
 ) -> str:
     """Remove a stopped node that missed the destruction of its cluster.
 
-    Its data, its data directory and its firewall table are removed. If the caller is root and `push` installed the
-    software for this node, the software is removed as well, unless the cluster was destroyed with `keep_software`.
+    Its data and its firewall table are removed. So is its data directory, unless that existed before the node was
+    created. If the caller is root and `push` installed the software for this node, the software is removed as well,
+    unless the cluster was destroyed with `keep_software`.
 
     Args:
         path: The data directory of the node.
@@ -461,7 +469,7 @@ def bury(
 
 
 def finish_stopped(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft: Nft | None = None) -> None:
-    """Like `finish`, but also remove the software, as the supervisor of a running node would."""
+    """Like `finish`, but if run as root, also remove the software, as the supervisor of a running node would."""
     finish(path, outlet=outlet, nft=nft)
     # No supervisor will remove the software. Do not trust the marker's prefix: the node's user could have changed it.
     if os.geteuid() == 0 and cleanup.is_marked(path) and (prefix := installed_software.prefix_for(path)):

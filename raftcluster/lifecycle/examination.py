@@ -1,8 +1,9 @@
 """Read-only examination of a data directory, which reports what is there and what is missing.
 
 Node startup, `status`, `verify --offline`, `rejoin` and `recover` all rely on `examine`, so they agree with each other.
-It reads only what startup needs anyway: the log and a few small files. Only `scrub` reads the rows of the tables.
-`DataDirectory` checks VERSION and node.json, without which a directory is not a node's.
+It reads only what startup needs anyway: the log, the position of the tables' checkpoint, and a few small files.
+Checking the rows of the tables is left to `scrub`. `DataDirectory` checks VERSION and node.json, which every data
+directory must have.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A checksum of the extension's sources, with which a checkout detects an outdated build.
+"""A checksum of the C extension's sources, used to detect an outdated build in a source checkout.
 
-setup.py also runs this file.
+setup.py also runs this file, to compile the checksum into the extension.
 """
 
 from __future__ import annotations

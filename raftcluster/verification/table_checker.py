@@ -31,7 +31,7 @@ from raftcluster.verification.answer import LOG, ROW_DIGEST_BYTES, TABLES, KeyRa
 VERIFY_SHARE: Final = 0.5
 """Fraction of one CPU core that checking the tables may use."""
 VERIFY_TROUBLES: Final = 100
-"""Maximum number of damaged rows that a node lists. The rest are only counted."""
+"""Maximum number of problems, such as damaged rows, that a node lists. The rest are only counted."""
 
 
 Inspect = Callable[[str, bytes, bytes], None]
@@ -41,7 +41,10 @@ MARK_BYTES: Final = 16
 MARK_SECONDS: Final = 30.0
 """How long a lagging node gets to apply the log entry at which the tables are compared (the *mark*)."""
 PIECE_SECONDS: Final = 1.0
-"""Time after which a partial frame is sent even though it is not full, as a sign of progress."""
+"""Time after which a frame is sent even though it is not full, as a sign of progress.
+
+Also the interval at which a check that is waiting for the mark tests whether the node is closing.
+"""
 PIECE_RANGES: Final = 1_024
 _CREDIT_SECONDS: Final = 0.01
 """Maximum total time by which throttling pauses are shortened to make up for an earlier pause that overran."""
@@ -91,9 +94,10 @@ class TableChecker:
     def check(
         self, mark: bytes, wanted: Sequence[KeyRange] | None, seconds: float = MARK_SECONDS
     ) -> Generator[Value, None, None]:
-        """Yield the frames of an answer, as described in `answer`. The mark may be proposed after the first frame.
+        """Yield the frames of an answer, as described in `answer`.
 
-        If `wanted` is given, the answer contains only the rows of those ranges.
+        The mark must not be proposed until the first frame has been yielded. If `wanted` is given, the answer contains
+        only the rows of those ranges.
 
         Raises:
             Unavailable: The mark is not applied within `seconds`, or the node closes.

@@ -143,7 +143,7 @@ class Verifier:
 
 
 class _Round:
-    """One round of a verification: a request to all members, and their answers."""
+    """One round of a verification: a request to each of the given members, and their answers."""
 
     def __init__(
         self, verifier: Verifier, members: Mapping[str, str], wanted: Sequence[KeyRange] | None, end: float

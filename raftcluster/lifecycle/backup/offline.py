@@ -44,7 +44,10 @@ from raftcluster.storage.tables import LmdbTableStore
 REJOIN: Final = "rejoin.json"
 RESTORE: Final = "restore.json"
 RECOVER: Final = "recover.json"
-"""Marker files, each present while the command of the same name is modifying the data directory."""
+"""Names of the marker files for the `rejoin`, `restore` and `recover` commands.
+
+A command creates its file before it modifies the data directory, and removes the file once it has finished.
+"""
 
 
 class StoppedNode(Closing):

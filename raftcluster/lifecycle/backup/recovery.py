@@ -4,10 +4,13 @@ The new cluster has its own id and certificates, because the members that are gi
 comes back is refused, and learns why from a statement that this node signs with its former key (see
 `membership.trust.recovery_statement`).
 
-    recover.json    the decision: written first, removed last; no node starts from the directory while it exists
-    certificates    of the new generation; then the statement, signed while the former key exists
-    tables, log     converted by `StoppedNode`
-    node.json       of the new cluster; then the former keys are deleted
+A recovery has these steps:
+
+1. The decision is written to recover.json. No node starts from the directory while that file exists.
+2. The certificates of the new generation are created, and the statement is signed with the former key.
+3. `StoppedNode` converts the tables and the log.
+4. node.json is rewritten for the new cluster, and the former keys are deleted.
+5. recover.json is removed.
 
 Every step is idempotent, so calling `recover` again completes an interrupted recovery.
 
@@ -271,9 +274,9 @@ def recover(
         confirm: The name of the cluster, as a guard against mistakes.
         machines, extensions, features: As for `backup.preview`.
         outlet: The system log that receives the recovery event, as for `Node.open`.
-        force: If true, recover even if enough voters answer to form a majority with this node, or if a member that
-            answers has later changes. A node that has lost its certificate needs this only if another member has
-            already been recovered.
+        force: If true, recover even if enough voters answer to form a majority with this node, if a member that
+            answers has later changes, or if another member has already been recovered. A node that has lost its
+            certificate needs `force` only in the last case.
         reason, author: Why the cluster is recovered, and by whom. Both are recorded in the audit trail.
 
     Returns:

@@ -3,8 +3,8 @@
 The cluster id, the node and the certificates are new, so members of the former cluster are refused until they join. The
 tables of all other state machines are kept, as is the choice of running without mail.
 
-    restore.json    written first, removed last: the next restore deletes what an interrupted one left behind
-    node.json       written when everything else is complete
+restore.json is written first and removed last. If a restore is interrupted, that file lets the next one delete what was
+left behind. node.json is written once the tables, the log and the certificates are complete.
 
 Applications never pass the `load_mail` parameter, because `raftcluster.assembly.operations` injects it.
 """
@@ -108,7 +108,8 @@ def restore(
         file: The backup file.
         node: The name of the new node. Defaults to this host's name among the members in the backup, matched by host
             name or by address. If no member matches, it defaults to the host name.
-        listen, advertise, firewall, reason, author, progress: As for `init`.
+        listen, advertise, firewall, reason, author: As for `init`.
+        progress: Called with the text of each warning, and with progress messages.
         cluster: The name of the new cluster. Defaults to that of the former cluster.
         product: The application that will run the node. Its name must match the one in the backup.
         machines, extensions: The values that the application will pass to `Node.open`. They must match the tables in

@@ -1,8 +1,8 @@
 """Scheduled backups: a node writes them to a folder on its host, and keeps the newest ones.
 
-The file names determine when the next backup is due, so one that was missed while the node was down is made up for. An
-old file is deleted only after a new one has been read back, and only if this node wrote it in this cluster. A file's
-suffix shows whether it includes mail, and whether some mail is missing.
+The file names determine when the next backup is due, so a node that was down at that time writes the backup when it
+starts again. An old backup is deleted only after a new one has been read back, and only if this node wrote it in this
+cluster. A file's suffix shows whether it includes mail, and whether some mail is missing.
 """
 
 from __future__ import annotations

@@ -51,7 +51,10 @@ from raftcluster.transport.ports import Address, Identity
 from raftcluster.transport.stream import Stream
 
 FORMING_RETRY_SECONDS: Final = 5.0
-"""Delay before an empty host retries a peer that refused it, because a member logs every refusal."""
+"""Delay before an empty host asks again after a peer refused its secret, because a member logs every refusal.
+
+Also the minimum backoff after a join that failed with an error other than `Unavailable`.
+"""
 OBSERVERS_ANSWER_SECONDS: Final = 3.0
 """Timeout for the observers' answers. A listed voter asks the observers only if no other voter is a member."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
@@ -104,11 +107,11 @@ class EmptyHost:
         Args:
             path: The data directory, which has no node yet.
             roster: The settings that all hosts share.
-            mark: The directory's marker file, which exists if this host was a member.
+            mark: The directory's marker file, which records whether this host was a member.
             product: The application, as for `Node.open`.
             join: `raftcluster.join`, with the application's own arguments already bound.
             is_stopped: Returns True when `form` should give up.
-            on_waiting: Called with each new reason for waiting.
+            on_waiting: Called with each new reason for waiting, and again every `FORMING_LOG_SECONDS` while it lasts.
 
         Raises:
             Refusal: This host is not on the list, or its port, directory or firewall cannot be used.

@@ -159,9 +159,10 @@ class Mark:
 
 
 class MarkAlarm(Extension):
-    """The `mark` alarm, for a member whose mark could not be written and whose host could thus found a second cluster.
+    """Raises the `mark` alarm on a member whose mark could not be written.
 
-    The alarm lasts for as long as the node runs, since a mark is written only before the node starts.
+    Without its mark, the host could found a second cluster. The alarm lasts for as long as the node runs, since a mark
+    is written only before the node starts.
     """
 
     name = "raftcluster-mark"

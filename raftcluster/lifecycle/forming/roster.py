@@ -46,7 +46,10 @@ _PEERS: Final = "list the hosts as HOST, HOST:PORT or NAME=HOST:PORT, separated 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The settings with which a `Service` forms its cluster and a `Node` admits the listed hosts. Built by `read`."""
+    """The cluster's name, hosts and shared secret. Create one with `read`.
+
+    A `Service` uses the roster to form its cluster, and a `Node` uses it to admit the listed hosts.
+    """
 
     name: str
     hosts: dict[str, Address]
@@ -135,7 +138,7 @@ class Roster:
 
     @property
     def hello(self) -> dict[str, Value]:
-        """The handshake field, a keyed digest of the roster, by which members detect that their rosters differ."""
+        """A handshake field with a keyed digest of the roster, which lets members detect differing rosters."""
         return {ROSTER: self.digest("hello", self.name, self.listing)}
 
     def addresses(self, name: str) -> list[str]:
