@@ -60,13 +60,13 @@ def note_failure(path: Path, error: Exception) -> None:
 
 
 def forget_failure(path: Path) -> None:
-    """Delete the recorded failure, once the node has started successfully."""
+    """Delete the recorded failure. Called after a successful start, and after a clean stop."""
     with suppress(OSError):
         (path / FILE).unlink()
 
 
 def read_failure(path: Path, cluster_id: str) -> LastFailure | None:
-    """Return the last failure if no successful start has followed it, or else None."""
+    """Return the recorded failure, or None if there is none, it is unreadable, or it is from another cluster."""
     try:
         content = read_object(path / FILE) or {}
     except RaftclusterError:

@@ -53,10 +53,11 @@ class MachineRecord:
 def check(
     directory: DataDirectory, machines: MachineSet, load_log: Callable[[], LogImage], store: LmdbTableStore
 ) -> MachineRecord:
-    """Check that `machines` can open the directory, and return the record to `write`. This changes nothing.
+    """Check that `machines` can open the directory, and return the record to pass to `write`. This changes nothing.
 
     Raises:
-        DataVersion: A state machine with which the directory was used is missing.
+        DataVersion: A state machine with which the directory was used is missing or has an older schema version,
+            `machines` includes one that was removed, or `machines` skips a migration that has not finished.
         StorageFailed: The file or the log is damaged.
     """
     enabled = checkpoint_features(store)

@@ -49,9 +49,9 @@ class MachineSet:
         extensions: Sequence[Extension] = (),
         wrap: Callable[[StateMachine], StateMachine] = lambda machine: machine,
     ) -> None:
-        """Collect and validate the state machines. Raises `Rejected` for a duplicate name or an invalid table name.
+        """Collect and validate the state machines. Raises `Rejected` if one is invalid, or if two have the same name.
 
-        `wrap` is applied to each of the application's machines, and its result runs instead. Test clusters use it to
+        `wrap` is applied to each machine listed in `embedded`, and its result runs instead. Test clusters use it to
         record what the machines do.
         """
         self._wrap = wrap
@@ -65,7 +65,10 @@ class MachineSet:
         self.default_features = sorted({feature for each in built_in for feature in each.features.by_default})
         """The features of the core and the extensions that are enabled by default, without `enable_feature`."""
         self.embedded = [each.name for each in embedders]
-        """The names of the application's state machines, which `watch` monitors."""
+        """The names of the state machines that `watch` monitors.
+
+        These are the application's machines, and any machine of an extension that is not a `GatedMachine`.
+        """
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]
         """The extensions with expiring data, which limit how far one host's clock may move cluster time ahead."""
         self.watch = MachineWatch()
@@ -74,7 +77,7 @@ class MachineSet:
             self.default_features.append(PINS_FEATURE)  # A replicated class has a next version.
         self._migration_features = [each.feature for each in self.migrations]
         self.latest = [each.latest if isinstance(each, Migration) else each for each in self._given]
-        """The latest version of each machine, which can read the rows of the earlier one."""
+        """The latest version of each machine. It can also read the rows that the earlier version wrote."""
         self.versions = [*self.latest, *(each.old for each in self.migrations if each.old is not None)]
         """All versions of the machines: those in `latest`, and the ones that they migrate from."""
         names = [Ring.MACHINE, *(each.name for each in self.latest)]

@@ -1,8 +1,8 @@
 """Rejoining: a member whose data must no longer be used joins again, under the same name but with a new id.
 
-    1 join      The node creates its own token, and joins with it into `rejoin-CLUSTER/new`. Its request is signed
-                with its member key, so a running member removes it and accepts the token
-                (see `membership.joining.admission`).
+    1 join      The node joins with `rejoin-CLUSTER/new` as its data directory. Unless it was given a token, it
+                creates its own and signs the request with its member key. A running member then removes the old
+                member and accepts that token (see `membership.joining.admission`).
     2 decide    `rejoin.json` is written. While it exists, no node starts in the directory.
     3 exchange  The old data moves to `former/OLD-ID`, the new data takes its place, and `rejoin.json` is removed.
 
@@ -114,31 +114,32 @@ def rejoin(
     reason: str = "",
     progress: Callable[[str], None] = lambda text: None,
 ) -> Rejoined:
-    """Replace the stopped member in `path` with a new member, for when its data must no longer be used.
+    """Replace the stopped member in `path` with a new member. Use this when the member's data must no longer be used.
 
-    The new member has a different id, but keeps the name, the addresses, the node-local values and the logs. The old
-    replicated data is set aside, and the next `Node.open` fetches a snapshot of the leader's tables, so that no earlier
-    command runs again. After an interruption, call this again.
+    The new member has a different id, but keeps the name, the addresses, the node-local values, the event log and the
+    extensions' folders, such as the mail log. The old replicated data is set aside. The next `Node.open` fetches a
+    snapshot of the leader's tables, so no earlier command is applied again. If the call is interrupted, call it again
+    to finish the rejoin.
 
     Args:
         path: The data directory of the stopped node.
         address: The address of the member to ask. By default, all members that this node knows are tried.
         token: A token from `node.members.replace` or `node.members.invite`. Needed only if the members no longer accept
             this node's key.
-        node: The member's name. Needed only if the member was renamed and its data does not reflect that.
+        node: The member's name. Needed only if the member was renamed and its data directory still has the old name.
         product: The application that runs the node. Defaults to the one recorded in the data directory.
         machines, extensions, features, reason, progress: As for `join`.
 
     Returns:
-        An object with the names `cluster` and `node`, the new `node_id`, the `former_id`, and the folder `former_data`
-        that holds the old data.
+        A `Rejoined` record. Its `cluster` and `node` are the names of the cluster and the member, `node_id` and
+        `former_id` are the member's new and old ids, and `former_data` is the folder that holds the old data.
 
     Raises:
         Rejected: The cluster has no quorum (code `no-quorum`), the member was removed (`removed`), its key is outdated
-            (`pin`), or the members run a version that does not support this (`older-version`). The reasons listed for
-            `join` also apply.
+            (`pin`), or the members run a version that does not support rejoining (`older-version`). The reasons listed
+            for `join` also apply.
         Unavailable: No member answered.
-        StorageRefusal: The node is running, or a folder with its data is a mount point or a symlink.
+        StorageRefusal: The node is running, or a folder that must be set aside is a mount point or a symlink.
         MissingPrivilege: The node has a firewall table, but this user may not use nft.
     """
     offer = make_offer(load_mail, machines, extensions, features)

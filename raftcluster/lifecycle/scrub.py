@@ -58,12 +58,13 @@ def scrub(
             the application's own state machines as `uninspected`.
 
     Returns:
-        A report of any damage found, with a digest of each table. The digests are equal on all nodes that are at the
+        A report of any damaged rows, with a digest of each table. The digests are equal on all nodes that are at the
         same `index`.
 
     Raises:
         StorageRefusal: `path` is not a data directory, or is in use by a node.
-        StorageFailed: Some other file is missing or damaged, so that `Node.open` would raise the same error.
+        StorageFailed: A file that the node needs, such as its log, is missing or damaged. `Node.open` would raise the
+            same error.
         DataVersion: The data needs different state machines, or a later version of the library.
     """
     with ExitStack() as stack:

@@ -259,7 +259,10 @@ def _output_of(*command: str) -> str:
 
 
 def existing_marks(path: Path) -> list[Mark]:
-    """Return the marks of the data directory that exist, for a host that has no node.json to name their folder."""
+    """Return the marker files that exist for the data directory.
+
+    A host without node.json has no record of their folder, so both the configured and the default folder are checked.
+    """
     folders = (_setting(path, "marks") or None, MARKS)
     return [mark for folder in folders if os.path.exists((mark := Mark(path, folder)).file)]
 

@@ -14,7 +14,8 @@ which compares that state with a node's own, and `reconciliation.reconciler`, wh
 
 Rules:
 
-* `state.machine` and all modules that it imports are deterministic and do no I/O or cryptography.
+* `state.machine` and all modules that it imports are deterministic and do no I/O, and no cryptography other than
+  hashing.
 * All actions are idempotent, and a node reports only what is durable on its disk.
 * Private keys never leave their node. Only public material is replicated.
 

@@ -53,7 +53,7 @@ FEATURE_TIMEOUT = 1.0
 MEMBER_CHANGE_TIMEOUT = 15.0
 """Default seconds to wait for a membership change.
 
-A removal takes a second or two. If the member first has to endorse a generation, it takes as long as that generation.
+A removal takes a second or two. If the member first has to endorse a generation, the removal also waits for that.
 """
 list_ = list
 """Alias of the built-in `list`, which the method `Members.list` shadows inside its class."""
@@ -244,8 +244,8 @@ class Members:
         """Set the preferred leaders, replacing any earlier preference.
 
         Does not wait for leadership to move. Leadership goes to a preferred voter that has been healthy and caught up
-        for ten seconds, never to a non-voting member or an arbiter. The call also ends the period for which an earlier
-        `Node.transfer` stays in effect, and the period for which a member that lost leadership is passed over.
+        for ten seconds, never to a non-voting member or an arbiter. The call also overrides an earlier `Node.transfer`,
+        and resets the backoff of any member that recently lost leadership.
 
         Args:
             names: The preferred members, in any order. An empty list clears the preference.
@@ -307,7 +307,7 @@ class Members:
             name: The name under which the host will join.
             ttl_s: The token's lifetime in seconds.
             addresses: The IP addresses that the members' firewall rules admit while the token is valid. Defaults to the
-                addresses that `name` resolves to.
+                addresses that `name` resolves to. Only the first 16 are used.
             observer: If true, the host joins as an observer, which has all data and never votes.
 
         Returns:
@@ -461,8 +461,8 @@ class Members:
                 no quorum (`no-quorum`), it is the last voter (`would-lose-quorum` or `last-voter`), another member is
                 being removed or made an observer (`change-under-way`), or the member is running and has the only copy
                 of some files (`only-there`).
-            InProgress: The removal did not complete within `wait_s` seconds. It is already committed, and the leader
-                continues with it.
+            InProgress: The member was not removed within `wait_s` seconds, or the new certificates did not follow in
+                time. The removal is already committed, and the leader continues with it.
         """
         # A retry inside `once` finds its member already removed. That member is the most recent one with this name.
         rows = read(self._host).members.values()
@@ -601,7 +601,7 @@ class Members:
         there may be no quorum without that member.
 
         Raises:
-            Rejected: The address is invalid.
+            Rejected: The address is invalid (code `bad-address`), or another member has it (`address-taken`).
             Unavailable, OutcomeUnknown: No quorum confirmed the address within `wait_s` seconds. This node keeps using
                 the address until it is restarted.
         """

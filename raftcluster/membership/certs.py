@@ -111,9 +111,9 @@ class Hierarchy:
     asleep: list[str]
     """Names of members that have no certificate of the generation in force, or do not use it."""
     due: bool
-    """True if the leader has a reason to renew the certificates.
+    """True if the certificates are due for renewal.
 
-    The reasons are that the generation in force includes a removed member, is past two thirds of its lifetime, or has a
+    That is the case if the generation in force includes a removed member, is past two thirds of its lifetime, or has a
     certificate that has expired or is not valid yet.
     """
     generations: list[GenerationSummary]

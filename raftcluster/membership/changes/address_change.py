@@ -4,7 +4,7 @@ The other members may be unable to link with the node, because they dial its old
 it. The node therefore also opens mutually authenticated streams to its peers, and the peer that answers proposes the
 new address on its behalf.
 
-node.json has `"announce": true` until the cluster has recorded the address in `"advertise"`.
+node.json has `"announce": true` until the cluster has recorded the address from its `"advertise"` field.
 """
 
 from __future__ import annotations

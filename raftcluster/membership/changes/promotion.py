@@ -11,8 +11,8 @@ matters:
 * When the number becomes even, the majority grows, and the engine gets the new voter first.
 
 The engine adds one voter at a time, and adds the next only after the chain has named the previous one. While the chain
-names a member that has no vote, no other learner is promoted. If that member is a learner that is down, a certificate
-renewal removes it from the chain.
+names a member that has no vote, no other learner is promoted. If that member is a learner that is down, and another
+learner is waiting, a certificate renewal removes it from the chain.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestL
 def wanted_voters(named: Mapping[str, bytes], live: Iterable[Member], candidate: str = "") -> dict[str, bytes]:
     """Return the voters that the chain should name, each with the fingerprint of its key.
 
-    They are the voters already `named`, any new voters, and `candidate`, a learner that is about to be promoted.
+    They are the voters already `named`, any new voters, and `candidate`, a learner that is about to be promoted. A
+    member that is asleep or has no key yet is not added.
     """
     wanted = {}
     for member in live:
@@ -182,7 +183,7 @@ def start_amendment(tables: WritableClusterTables, txid: str, wanted: dict[str, 
 
 
 def _amended(tables: WritableClusterTables, time: int, sequence: int, node_id: str, endorsement: list[Value]) -> Value:
-    """Store a voter's endorsement of the amendment, and append it to the chain once a majority has endorsed it."""
+    """Store a voter's endorsement. Once a majority has endorsed the amendment, append the amendment to the chain."""
     amendment = tables.amendment()
     voters = tables.chain_voters()
     if amendment is None or amendment.sequence != sequence:

@@ -252,9 +252,9 @@ def _removable(tables: WritableClusterTables, node_id: str) -> Member | None:
 def _endorsed_before(tables: WritableClusterTables, time: int, member: Member) -> int | None:
     """Return the number of the generation that `member` must endorse before it is removed.
 
-    Returns None if the other members suffice to endorse. Otherwise the member is recorded as leaving with the
-    generation that is collecting requests, or with a new one. That generation does not wait for members that are down,
-    because a removal is never canceled and no other removal can start in the meantime.
+    Returns None if the other members suffice to endorse. Otherwise the member is recorded as leaving in the generation
+    that is collecting requests. If none is pending, a new one is started. The new one proceeds without members that are
+    down, because a removal is never canceled and no other removal can start in the meantime.
 
     Raises `Rejected` if the removal must wait for the pending generation, or if the member is needed but asleep.
     """

@@ -14,10 +14,11 @@ A cluster that can commit must always be able to endorse. So when the number of 
 member first, and when it becomes even, the engine does.
 
 A certificate generation never waits for an observer. Each observer keeps a spare key, and a *standing request* for that
-key in the tables. A generation starts with these requests, so it has a certificate for every observer, up or down.
-Observers send no reports during a generation. An observer is asleep when the generation comes into force, reports
-`awake` once it presents its certificate, and then sends a request for a new spare key. One that was away fetches its
-certificate through readmission, which needs no further generation.
+key in the tables. A generation starts with these requests, so it has a certificate for every observer, up or down,
+except one that has been asleep for longer than `generations.MAX_ASLEEP_MS`. Observers send no reports during a
+generation. An observer is asleep when the generation comes into force, reports `awake` once it presents its
+certificate, and then sends a request for a new spare key. One that was away fetches its certificate through
+readmission, which needs no further generation.
 """
 
 from __future__ import annotations
@@ -181,7 +182,7 @@ def _check_no_generation(tables: ClusterTables) -> None:
 def _chain_without(tables: ClusterTables, node_id: str) -> dict[str, bytes]:
     """Return the manifest chain's voters without `node_id`.
 
-    Raises `Rejected` if too many of them have missed a generation for a majority to endorse the next manifest.
+    Raises `Rejected` unless a majority of these voters is awake, since the next manifest needs their endorsements.
     """
     remaining = {voter: pin for voter, pin in tables.chain_voters().items() if voter != node_id}
     members = [member for member in tables.live_members() if member.node_id in remaining]

@@ -6,9 +6,10 @@
     try each               <-- {"addresses"}      of all members, once the token is proven
                            --> {"findings"}       try the joiner's address, and the one that it connected from
 
-An address that does not answer only causes a warning, since the port may be opened later. A name that does not resolve
-is replaced or refused. A member's address is replaced only while it is the sole member, because other members may
-depend on the address.
+If the joiner's address fails but the one that it connected from works, the latter is recorded instead. Otherwise, an
+address that does not answer only causes a warning, since the port may be opened later, and a name that does not resolve
+is a reason to refuse the join. The exception is the name of a sole member, which is replaced by the address that the
+joiner reached. In a larger cluster it is kept, because other members may depend on it.
 """
 
 from __future__ import annotations

@@ -348,10 +348,11 @@ class Admission:
         raise rejected("no-quorum", f"{self._host.name} has no quorum", subject=self._host.name)
 
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
-        """Start the joiner's generation ahead of `begin`, if members that are down would otherwise cause it to abort.
+        """Start the joiner's generation ahead of `begin`, if the joiner is rejoining or a learner is down.
 
-        Learners that are down are left out, and are readmitted when they start. If the joiner is a rejoining member,
-        all members that are down are left out, because they may have to rejoin as well.
+        A generation that `begin` starts would be aborted if a member did not respond. This one leaves out the learners
+        that are down, which are readmitted when they start. If the joiner is a rejoining member, all members that are
+        down are left out, because they may have to rejoin as well.
         """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])

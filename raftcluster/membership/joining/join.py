@@ -18,7 +18,7 @@ If there is no network path to a member, the operator carries files instead:
     certs request FILE       -->    certs export --request FILE DIR   -->   certs import DIR
 
 The files contain nothing secret. A bundle proves that its chain is consistent, but not whose chain it is, so
-`import_bundle` reports the root's fingerprint for the operator to compare.
+`import_bundle` relies on the operator to bring an authentic bundle.
 """
 
 from __future__ import annotations
@@ -511,7 +511,7 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
 
 
 def _trust_whole_chain(links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Return the whole chain as trusted, because the operator compares the root's fingerprint by hand.
+    """Return the whole chain as trusted, because a host that joins through files has no token to check it against.
 
     Raises `Rejected` if the first link has a root that did not sign its manifest.
     """

@@ -2,18 +2,18 @@
 
 The member opens with {"nonce"}. The host answers with one of
 
-    {"chain": hash of a root}      --> {"chain": links}, from the link with that root on
-    {"chain": sequence number}     --> {"chain": links}, from the link with that number on
+    {"chain": hash of a root}      --> {"chain": links}, starting at the link with that root
+    {"chain": sequence number}     --> {"chain": links}, starting at the link with that number
     {"tombstone": cluster id}      --> {"answer": tombstone or None}, see `teardown.tombstone`
-    {"member": node id}            --> {"member": whether it is one}, or refused as `removed`
+    {"member": node id}            --> {"member": True or False}, or refused as `removed`
     {"form": question}             --> {"answer"}, see `lifecycle.forming.protocol`
     JOIN                           --> {"progress"} ..., {"bundle"}; the proof is made with a token
     JOIN with "former"             --> the same, for a member that rejoins: its key vouches for a token of its own
     READMISSION                    --> the same; the proof is made with a key that the member is known by
 
-A refusal, {"refused", "text", "remedy"}, ends the connection. Chains and tombstones are public and need no proof. A
-proof signs both nonces, the certificate that the member presented, and the certificate request, so it cannot be
-replayed on another connection or for another key.
+A refusal, {"refused", "text", "remedy"}, ends the connection. Queries for a chain, a tombstone or a node's membership
+are public and need no proof. A proof signs both nonces, the certificate that the member presented, and the certificate
+request, so it cannot be replayed on another connection or for another key.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ CHAIN_UNKNOWN: Final = "chain-unknown"
 CHAIN_BEHIND: Final = "chain-behind"
 """Error code for a chain request whose sequence number is newer than any that the member has."""
 MAX_PROVEN_KEYS: Final = 8
-"""Maximum number of key proofs in a readmission request. A member holds the keys of only a few generations."""
+"""Maximum number of key proofs in a readmission or rejoin request. A member holds only a few generations' keys."""
 
 JOIN: Final = {
     "token": str,
@@ -94,7 +94,7 @@ class Bundle:
     """The generation that `certificate` belongs to."""
     certificate: bytes
     roots: Mapping[int, bytes]
-    """The roots (PEM) of the generation in force and of the pending one, by generation number."""
+    """The roots (PEM) of the generation in force and, once it is minted, of the pending one, by generation number."""
     members: Sequence[Member]
     revision: int
     """The revision of the tables from which the bundle was built."""

@@ -5,8 +5,9 @@ knows. It then connects using that chain's root and requests a certificate, prov
 cluster knows it by. If a generation already has a certificate for one of those keys, the node receives that
 certificate. Otherwise a new generation that includes the node is started.
 
-The node requires two proofs before it accepts that it was removed: a majority has endorsed a manifest that does not
-name it, and a peer with a certificate from that chain's root confirms the removal.
+The node requires two proofs before it accepts that it was removed. First, a peer with a certificate from the chain's
+root reports the removal. Second, the newest manifest does not name the node as a voter, or the node's own tables show
+that its removal has started.
 """
 
 from __future__ import annotations
@@ -71,13 +72,14 @@ class ReadmissionClient:
         """
 
     def attempt(self, peers: Iterable[Peer], presented: int, *, is_leaving: bool = False) -> StoredTrust | None:
-        """Ask each peer in turn for readmission, and store and return the new `StoredTrust`.
+        """Ask each peer in turn for readmission until one grants it. Store and return the new `StoredTrust`.
 
-        Returns None if this node has not missed a generation. `is_leaving` means that this node's own tables show the
-        start of its removal, which cannot be canceled.
+        Returns None if a peer's chain shows that this node has not missed a generation, and no peer refuses.
+        `is_leaving` means that this node's own tables show the start of its removal, which cannot be canceled.
 
-        Raises `Removed` if the removal is proven, the last refusal if a peer refuses, `OtherCluster` if another cluster
-        answers at a peer's address, and `Unavailable` if no peer is reachable.
+        Raises `Removed` as soon as the removal is proven. If no peer readmits the node, raises the last refusal, which
+        is `OtherCluster` if another cluster answered at that peer's address. Raises `Unavailable` if no peer is
+        reachable.
         """
         known = self._keystore.chain()
         if not known:

@@ -213,7 +213,7 @@ class SignTombstone(Action):
 
 @dataclass(frozen=True, slots=True)
 class RecordDestruction(Action):
-    """Durably write the destruction event and the tombstone outside the data directory."""
+    """Durably write the destruction event and the tombstone to this host's archive, which survives the teardown."""
 
     destruction: Destruction
 

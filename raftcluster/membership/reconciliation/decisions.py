@@ -4,20 +4,29 @@ No single process drives a generation from start to finish. Each node compares t
 state (`NodeState`) and does whatever is missing from its part. The leader also does the cluster-wide part. All actions
 are idempotent, so after a crash the same comparison finds what is left to do.
 
-    phase    every node                                                leader
-    collect  create a key, request a certificate                       mint when all have; late: exclude, or abort
-    trust    verify and store it, trust both roots, endorse, report    switch when all have; late: with a majority
-    switch   present the new certificate, replace links, report        the same, last; retire when all have, or late
-    active   trust its root only, delete older keys                    promote learners; renew when due
-    asleep   follow the public chain, ask for readmission              --
+In each phase of a generation, the work is as follows:
 
-1. A view older than one that this node has already acted on is ignored. Such views occur because table writes lag
-   behind the log, and because a joiner starts from the view in its bundle.
+* `collect`: Each node creates a key and requests a certificate. The leader mints the generation once all requests have
+  arrived. On timeout, the late members are excluded or the generation is aborted.
+* `trust`: Each node verifies and stores the generation, trusts both roots, and reports that. Voters also endorse it.
+  Once a majority has endorsed it, the next phase starts when all members have reported, or on timeout.
+* `switch`: Each node presents its new certificate, replaces its links, and reports that. The leader switches last. It
+  retires the old generation when all members have switched, or on timeout if a majority of the voters has.
+* `active`: Each node trusts only the new root, and deletes its older keys. The leader promotes learners, and starts a
+  renewal when one is due.
+
+A node that missed a generation follows the public manifest chain, and asks for readmission.
+
+Rules:
+
+1. A view older than one that this node has already acted on is ignored, unless it shows that the cluster is being
+   destroyed. Such views occur because table writes lag behind the log, and because a joiner starts from the view in its
+   bundle.
 2. A node reports a step only after the step is durable on its disk.
 3. A key is deleted only when the tables show that no node needs it, and never if it is newer than the tables.
 4. A removed member loses its vote first; see `changes.removal`.
-5. An observer stores, trusts and presents a generation like any node, but sends no requests or reports; see
-   `changes.roles`.
+5. An observer stores, trusts and presents a generation like any node, but sends no requests or reports while the
+   generation is pending; see `changes.roles`.
 """
 
 from __future__ import annotations
@@ -64,7 +73,8 @@ RENEWAL_INTERVAL_MS: Final = 60 * 86_400_000
 RENEWAL_PAUSE_MS: Final = 60_000
 """How long the leader waits after an aborted generation before it starts a renewal automatically.
 
-Also the minimum age at which a generation with expired certificates is replaced.
+A renewal that a removal needs in order to complete may start sooner (see `decide`). The same value is the minimum age
+at which a generation with expired certificates is replaced.
 """
 MIN_POSTDATED_AGE_MS: Final = 3_000
 """Minimum age at which a generation is replaced because its certificates are not valid yet.
