@@ -52,7 +52,7 @@ _SUGGESTIONS: Final = {
 
 
 class _Main(Commands):
-    """The top-level command group. It imports a command when it is used, and its help shows the everyday work."""
+    """The top-level command group. It imports commands lazily, and its --help lists only the everyday commands."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -65,14 +65,14 @@ class _Main(Commands):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command that `args` begins with. For a common wrong guess, fail with the right command."""
+        """Find the command that `args` begins with. For a common wrong guess, fail with a hint at the right command."""
         word = args[0]
         if word in _SUGGESTIONS and word not in self.commands and not ctx.resilient_parsing:
             ctx.fail(f"No such command {word!r}. {_SUGGESTIONS[word]}")
         return super().resolve_command(ctx, args)
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the help for --help, which loads no command."""
+        """Write the short help for --help, without importing any command."""
         formatter.write(_EVERYDAY_HELP.format(program=ctx.command_path))
 
     def full_help(self, ctx: click.Context) -> str:

@@ -235,7 +235,8 @@ def _title(name: str) -> str:
 def _value(name: str, value: Cell) -> Cell:
     """Format the value as a date if the field `name` holds a time, and otherwise return it unchanged.
 
-    Certificate validity dates (`not_...`) are in seconds rather than milliseconds.
+    A cluster time of 0 means "never", and yields None. Certificate validity dates (`not_...`) are in seconds rather
+    than milliseconds.
     """
     if isinstance(value, int | float):
         if name.endswith("_ms") or name in _TIMES:

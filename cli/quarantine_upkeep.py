@@ -92,7 +92,10 @@ def _show_settings(values: Mapping[str, Any]) -> None:
 
 
 def given_terms(ids: Sequence[str], selection: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the selection options that were given. Raises a usage error unless there are either options or `ids`."""
+    """Return the selection options that were given.
+
+    Raises a usage error if an option is empty, if both options and `ids` are given, or if neither is.
+    """
     terms = {name: value for name, value in selection.items() if value is not None}
     for name, value in terms.items():
         if value == "":  # A script's empty variable must not widen the selection.

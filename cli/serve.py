@@ -83,7 +83,8 @@ class _Serve(click.Command):
 def _recording_failure(ctx: click.Context) -> Iterator[None]:
     """Record an error raised in the block, so that `raftcluster status` can show why the node failed to start.
 
-    This also covers errors that occur before a `Service` exists, such as an invalid environment variable.
+    This also covers errors that occur before a `Service` exists, such as an invalid environment variable. A usage error
+    in a manually typed command is not recorded.
     """
     try:
         yield
@@ -307,8 +308,9 @@ def _report_mistaken_variables(settings: dict[str, Any], log: logging.Logger) ->
 def _cluster_name(given: str | None, marks: str | None) -> str | None:
     """Return the value of --name, stripping any trailing comment from its environment variable.
 
-    Earlier releases treated the comment as part of the name, and a cluster created that way keeps that name. Under a
-    different name, its members would not admit a host, and hosts that lost their data would found a second cluster.
+    Earlier releases treated the comment as part of the name, so the comment is kept if this host knows a cluster with
+    such a name. Otherwise the name would change: the members would not admit new hosts, and hosts that lost their data
+    would found a second cluster.
     """
     from raftcluster.lifecycle.forming.known_clusters import known_clusters  # The other commands do not need it.
 
@@ -323,7 +325,10 @@ def _cluster_name(given: str | None, marks: str | None) -> str | None:
 def _roster(
     settings: dict[str, Any], listen: tuple[str, int] | None, *, mail: bool, firewall: bool
 ) -> raftcluster.Roster | None:
-    """Remove the roster options from `settings` and return their `Roster`, or None if none were given."""
+    """Remove the roster options from `settings`, and return their `Roster`.
+
+    Returns None if none of --name, --peers, --observers and --secret-file was given.
+    """
     given = {name: settings.pop(name) for name in ("name", "peers", "secret_file")}
     given["name"] = _cluster_name(given["name"], settings["marks"])
     observers = settings.pop("observers") or ()

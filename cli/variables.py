@@ -13,14 +13,17 @@ from raftcluster.internal.system.variables import without_comment
 
 PREFIX: Final = "RAFTCLUSTER_"
 _OTHER_SETTINGS: Final = ("DIR", "OPTIONS", "EXTENSION", "FAILPOINT")
-"""Variables that raftcluster or its systemd unit reads, but that are not options of `serve`."""
+"""Variables, without `PREFIX`, that raftcluster or its systemd unit reads but that are not options of `serve`."""
 _MIN_SIMILARITY: Final = 0.8
 """Minimum `difflib` similarity for one name to count as a misspelling of another."""
 _PREFIX_AND_NAME: Final = re.compile(r"(RAFT_CLUSTER|[^_]+)_+(.+)")
 _SERVICE_LINK: Final = re.compile(r".*_(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_.+)?)")
 _LINK_SCHEMES: Final = ("tcp://", "udp://", "sctp://")
 _BEFORE_JOINED_COMMENT: Final = re.compile(r"""(?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[^#'"\\])+(?<![$\s])#\s""")
-"""Matches a shell command whose first unquoted # is attached to a word, so that it does not start a comment."""
+"""Matches a shell command whose first unquoted # is followed by whitespace, but attached to the preceding word.
+
+Such a # looks like the start of a comment, but the shell treats it as part of the word.
+"""
 
 
 class VariablesAlarm(Extension):

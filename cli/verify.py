@@ -85,7 +85,7 @@ def _digests(nodes: Mapping[str, str | None], names: Sequence[str]) -> list[str]
 
 
 def _key(key: bytes | None) -> str:
-    """Return the key as text if it is printable, otherwise as hexadecimal."""
+    """Return the key as text if it is printable ASCII, and otherwise as hexadecimal. Return "" for None."""
     if key is None:
         return ""
     return key.decode() if key.isascii() and key.decode().isprintable() else key.hex()

@@ -203,7 +203,7 @@ _LAZY_EXPORTS: typing.Final = {
 }
 """Maps each module to the public names that it defines. They are imported lazily, on first use."""
 _LAZY_MODULES: typing.Final = ("backup", "codec", "machine", "migration", "status")
-"""Modules that a program may use as attributes of the package, after only `import raftcluster`."""
+"""Submodules that are available as attributes after a plain `import raftcluster`. They are imported on first use."""
 
 if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `import name as name` as public.
     __all__ = [name for name in dir() if name[0].isupper()] + " ".join(_LAZY_EXPORTS.values()).split() + ["backup"]

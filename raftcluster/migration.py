@@ -36,8 +36,8 @@ class Migration:
     left behind.
 
     Raises:
-        Rejected: Neither `old` nor `new` is given, one of them is not a state machine instance, their names differ, or
-            the schema of `new` is not greater than that of `old`.
+        Rejected: Neither `old` nor `new` is given, one of them is not a state machine instance, their names differ, the
+            schema of `new` is not greater than that of `old`, or the name or the new schema is invalid.
     """
 
     old: StateMachine | None = None

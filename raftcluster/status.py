@@ -39,8 +39,8 @@ StepAction = Literal[
 class MemberRow(TypedDict):
     """A member as seen by one node.
 
-    `trails_by` is the number of log entries that the member lacks. Only the leader knows `trails_by`, and only the
-    leader knows the `clock_skew` of other members.
+    `trails_by` is the number of log entries that the member lacks. It is 0 in the node's own row, and only the leader
+    knows it for other members. Only the leader knows `clock_skew`.
     """
 
     id: str
@@ -73,7 +73,10 @@ class ConditionRow(TypedDict):
     """The host that the condition is about, or empty if there is none."""
     text: str
     members: NotRequired[list[str]]
-    """Members to which the condition does not apply. Present only for `later-host` and `no-later-host`."""
+    """The members known to `host`.
+
+    Present only for `later-host` and `no-later-host`, which ask whether the cluster has a host other than these.
+    """
 
 
 class CommandRow(TypedDict):
@@ -238,7 +241,7 @@ class QuarantineStatus(TypedDict):
     size: int
     limit: int
     to_fetch: int | None
-    """The number of messages that this host has yet to fetch, or None while it is counting them."""
+    """The number of messages that this host has yet to fetch. None while it is still counting and has found none."""
     missing: int
     """The number of messages that neither this host nor a linked member has."""
     damaged: int
@@ -275,7 +278,7 @@ class OptionalStatus(TypedDict, total=False):
     web: WebStatus
     """URL and certificate fingerprint of the web page, if the service has one."""
     starting: bool
-    """True while the service is still starting."""
+    """True while the service is still starting. Only the web server adds this key."""
 
 
 class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
