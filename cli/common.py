@@ -70,7 +70,7 @@ def control(timeout: float | None = None) -> ClusterClient:
 
 
 def core_control() -> CoreClient:
-    """Return a client that also has the configuration, leases, notifications and web tokens."""
+    """Return a client with the calls of `control`, plus configuration, leases, notifications and web tokens."""
     from raftcluster.server.core_client import CoreClient
 
     return _client(CoreClient, None)
@@ -351,7 +351,7 @@ def terminal_progress() -> Callable[[str], None]:
 
 
 def confirmed(name: str | None) -> str:
-    """Return the cluster name that confirms an irreversible command: `name`, or if that is None, prompt for it."""
+    """Return the cluster name that confirms an irreversible command. Prompt for it if `name` is None."""
     return name if name is not None else str(click.prompt("This cannot be undone. The cluster's name", err=True))
 
 

@@ -77,7 +77,7 @@ class Situation:
 
     me: str
     standings: Mapping[str, MemberStanding]
-    """The standing of every member. Always includes `me`."""
+    """The standing of every member, and of any other host whose cluster takes precedence. Always includes `me`."""
     voters: Collection[str]
     endorsers: Collection[str]
     """The voters that sign the next certificate generation, for example after a removal. A majority is needed."""

@@ -7,7 +7,7 @@ The state machine stores the trail along with the changes. A decision is propose
 The inner command is applied as usual, and also leaves an audit entry. The routine steps of a generation are not
 wrapped in this way and leave no entry.
 
-    audit    number (8 bytes, big-endian) -> `MembershipChange`; the newest `MAX_ENTRIES`
+    audit    number (8 bytes, big-endian) -> `MembershipChange`; only the newest `MAX_ENTRIES` are kept
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ class MembershipChange(TableRow):
     subject: str
     """What the change applies to, such as a member's name, a generation or a token."""
     author: str
-    """Who made the change: a user, the name of a joining host, or `ITSELF`."""
+    """Who made the change: a user, the name of a host that requested the change for itself, or `ITSELF`."""
     origin: str
-    """The node that received the request, or the address of a host that was not yet a member."""
+    """The node that received the request, or the address of the host that sent it, as for a join or readmission."""
     reason: str
 
 

@@ -7,7 +7,8 @@ and is proposed only once every member supports that feature:
 1. The new version declares that it supports the feature, either in a state machine's `FeatureTable` or, for an
    application, in the `features` argument of `Node.open`.
 2. Each member reports the features that its application supports, using the `report` command.
-3. The log entry in which the last member reports a feature enables it. From then on its commands may be proposed.
+3. The feature is enabled by the log entry in which the last member reports it, or in which the last member without it
+   is removed. From then on its commands may be proposed.
 4. An enabled feature stays enabled. An application that does not support it can neither join nor start, and stops if it
    is running.
 
@@ -31,7 +32,7 @@ from raftcluster.errors import DataVersion, Rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, WritableClusterTables
 
 ON_REQUEST: Final = "raftcluster."
-"""Features with this prefix are reported only on request."""
+"""Prefix of the library's own features. Most of them are reported only on request (see `reportable`)."""
 ASSUMED: Final = "assumed_features"
 """Key in node.json that lists the application's own features from a backup that was restored without `features`.
 
@@ -50,7 +51,7 @@ class Feature:
     name: str
     enabled: bool
     missing: Sequence[str]
-    """Names of the members that have not reported the feature."""
+    """Names of the members that have not reported the feature. Always empty for a finished migration."""
 
 
 def checked(names: Collection[Value]) -> list[str]:

@@ -15,9 +15,9 @@ A generation passes through phases. All of its state is in the tables, so any le
    other. If they die, the generation does not wait for them.
 5. Reports are idempotent, and one that is out of order is rejected.
 6. Starting with the log entry that removes a member, none of its keys is accepted.
-7. A generation waits for members that are down until a deadline in cluster time. Proceeding without them needs a
-   majority of both the voters and the endorsements. Those members are then *asleep*, lose their vote while they have no
-   certificate, and may be readmitted.
+7. A generation waits for members that are down until a deadline in cluster time. A `patient` one is aborted if a
+   request is missing then. Proceeding without a member needs a majority of the voters, and a majority of endorsements.
+   That member is then *asleep*, loses its vote while it has no certificate, and may be readmitted.
 8. A generation never waits for observers. They get their certificates through standing requests (see `changes.roles`).
 """
 

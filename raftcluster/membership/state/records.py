@@ -121,7 +121,10 @@ class Generation(TableRow):
     `minted`, `switching` and `retired` use the same unit, and are 0 until the generation reaches that step.
     """
     patient: bool = True
-    """Whether a request missing at the deadline aborts the generation. If False, that member is excluded instead."""
+    """Whether a certificate request that is still missing at the deadline aborts the generation.
+
+    If False, the late members are excluded instead, provided that enough members remain.
+    """
     joiners: Mapping[str, str] = field(default_factory=dict)
     """Each joiner's token id by node id, or "" for a member that is being readmitted."""
     leaving: Sequence[str] = field(default_factory=list)

@@ -289,9 +289,10 @@ class WritableClusterTables(ClusterTables):
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """A point-in-time copy of the cluster's tables, without the invitations.
+    """A point-in-time copy of the cluster's current state.
 
-    To get one, pass `ClusterView.read` to `Host.query`.
+    It omits the invitations, the audit trail, past generations and older links of the manifest chain. To get one, pass
+    `ClusterView.read` to `Host.query`.
     """
 
     facts: ClusterFacts | None
@@ -328,7 +329,7 @@ class ClusterView:
     standing: Mapping[str, bytes] = field(default_factory=dict)
     """The standing certificate request of each member that is or was an observer, by node id."""
     renewal_failed: bool = False
-    """True if the newest generation was aborted although it would have proceeded without late members."""
+    """True if the newest generation was aborted even though it was allowed to exclude late members (not `patient`)."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -388,10 +389,10 @@ class ClusterView:
         return set() if self.pending is None else set(self.pending.members) - self.observers()
 
     def away(self, voters: Collection[str]) -> list[Member]:
-        """Return the voter of a two-voter cluster that gave up its vote for a planned stop, as a list of at most one.
+        """In a cluster of two voters, return the member that gave up its vote for a planned stop.
 
-        `voters` are the Raft engine's voters, among which only its partner remains. `raftcluster.node.planned_stop`
-        describes this state.
+        The list has at most one item. `voters` are the Raft engine's voters, which then consist of the other member
+        alone. `raftcluster.node.planned_stop` describes this state.
         """
         # Such a member is still a voter according to its row, but no longer in the engine.
         by_row = [member for member in self.members.values() if member.role == "voter"]
@@ -401,7 +402,7 @@ class ClusterView:
         return absent if len(absent) == 1 else []
 
     def certified_removed(self) -> list[str]:
-        """Return the names of the removed members that still have a certificate of the generation in force."""
+        """Return the names of removed members that have a certificate of the generation in force, or a later one."""
         number = self.active.number if self.active is not None else 0
         removed = [member for member in self.members.values() if member.role == "removed"]
         return sorted(member.name for member in removed if member.generation >= number)

@@ -1,15 +1,16 @@
 """Teardown of a node whose cluster was destroyed. Nothing is removed until the proof of destruction is durable.
 
-    1 record   durably write the tombstone to the archive (outside the data directory), the `cluster-destroyed`
-               event to the node's log and the system log, and the node's log to the archive
-    2 mark     write a marker to the data directory with everything that the remaining steps need
-    3 stop     the node
-    4 remove   firewall rules, keys and certificates, genesis, tables, log, everything else, and the marker last
-    5 restore  remove the directory and its parents, unless they existed before the node
+1. Record: Durably write the tombstone to the archive, which is normally outside the data directory. Write the
+   `cluster-destroyed` event to the node's event log and the system log, and copy the event log to the archive.
+2. Mark: Write a marker to the data directory. It contains everything that the remaining steps need.
+3. Stop: Stop the node.
+4. Remove: Delete the firewall rules, the keys and certificates, the genesis, the tables, the log, and then everything
+   else except the archive. The marker is deleted last.
+5. Restore: Remove the directory and its parents, unless they existed before the node.
 
-If `push` installed the software for this node, the marker is kept and step 5 is skipped. The systemd unit or
-`supervise`, which run as root, then remove the software, user, unit, directory and marker using a script left by
-`push`.
+If software that `push` installed for this node is to be removed as well, the marker is kept and step 5 is skipped. The
+systemd unit or `supervise`, which run as root, then remove the software, user, unit, directory and marker using a
+script left by `push`.
 
 Steps 1 and 2 are in `destruction_recorder`. After a crash, the next start or `finish` resumes the teardown: each step
 checks what it still has to do.
@@ -45,7 +46,7 @@ from raftcluster.storage.directory import (
 
 MARKER: Final = TEARDOWN_MARKER
 _REMOVED_FIRST: Final = ("certificates", "genesis", "join.json", "node.json", "tables", "log", "local")
-"""Removed first, and in this order, so that the credentials go before anything else."""
+"""The entries that are removed first, in this order, so that the credentials go before anything else."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +63,7 @@ class TeardownMarker:
 
 
 def mark(directory: DataDirectory, event_id: str, software: str = "", node: Mapping[str, Any] | None = None) -> None:
-    """Write the teardown marker to the data directory. `node` takes the place of the content of node.json."""
+    """Write the teardown marker to the data directory. It stores `node` if given, or else the content of node.json."""
     before = directory.read_before()
     marked = {"event_id": event_id, "node": node or directory.read_node(), "before": before, "software": software}
     directory.write(MARKER, json.dumps(marked, indent=2, sort_keys=True).encode())
@@ -114,8 +115,9 @@ def wipe(
     """Perform teardown steps 4 and 5, except for the firewall rules, in a marked directory that no process is using.
 
     `on_finished` is called once the node's data is gone, before the marker is removed. The marker is removed last, so
-    that a crash leaves the directory marked. With `stay_marked`, the marker and the directory are kept, and
-    `on_finished` is not called. Idempotent. Raises `OSError`.
+    that a crash leaves the directory marked. The marker and the directory are kept if the marker names software to
+    remove. They are also kept with `stay_marked`, in which case `on_finished` is not called. Idempotent. Raises
+    `OSError`.
     """
     root = Path(path)
     if not is_marked(root):

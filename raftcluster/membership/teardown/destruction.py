@@ -1,8 +1,9 @@
 """Destruction of the cluster: the replicated commands, and each node's decisions.
 
     sign      each voter signs the tombstone; no node proceeds until a majority has signed
-    record    each node durably writes the tombstone and the event outside its data directory, and reports that
-    wipe      each node stops and removes its data once all have reported; absent nodes find the tombstone later
+    record    each node durably writes the tombstone and the event to its archive, and reports that
+    wipe      each node stops and removes its data once all have reported, or after a timeout; absent nodes find the
+              tombstone later
 
 The leader goes last, so that the other nodes' reports are committed and reach them. No unrelated command is applied
 after `destroy`, so the tombstone's statement is the same on every node. The commands only store the signatures; each
@@ -33,12 +34,15 @@ FAREWELL_TIMEOUT: Final = 5.0
 A leader that still has links waits this much longer, so that its peers can see all reports.
 """
 DESTROY_TIMEOUT: Final = 30.0
-"""Seconds after which a node that has recorded the destruction wipes itself regardless of the other members."""
+"""Seconds after learning of the destruction at which a node stops waiting for the other members.
+
+If it has archived the tombstone, it wipes itself. If a majority has not signed yet, it raises an alarm instead.
+"""
 UNSIGNED_REMEDY: Final = (
     "start the members that are down; if they are gone for good, stop the node on each remaining host, "
     "and run raftcluster destroy --this-host there"
 )
-"""The way out of a destruction for which too few members are up to sign the tombstone."""
+"""The remedy for a destruction that is stuck because too few members are up to sign the tombstone."""
 ALLOWED_VERBS: Final = ("destroy", "signed", "recorded")
 """The commands that can still change the tables while the cluster is being destroyed."""
 SIGNATURE_BYTES: Final = 1_024

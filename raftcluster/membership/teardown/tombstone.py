@@ -1,8 +1,8 @@
 """Tombstones: proof that a cluster was destroyed, signed by a majority of the voters with their node keys.
 
 A tombstone is public and can be verified offline. It carries the manifest chain, which a node that was down follows
-from the last manifest that it knows, however many generations it missed. Each host keeps the tombstone outside the data
-directory:
+from the last manifest that it knows, however many generations it missed. Each host keeps the tombstone in an archive,
+which is normally outside the data directory:
 
     <archive>/<cluster id>.tombstone     a `Tombstone`
     <archive>/<cluster id>.events.log    the node's events up to the last step of its teardown

@@ -6,7 +6,8 @@ signed, so no certificate can be added later. A joining host therefore needs a n
 The `genesis` command creates the first generation. Every later one goes through these steps:
 
 1. `begin` (a host joins), `return` (a member is readmitted) or `rotate` (a renewal) starts it in the *collect* phase.
-   Each member sends a certificate request with `csr`. Until the next step, `abort` or `overdue` can cancel it.
+   So can `removed` (see `changes.removal`). Each member sends a certificate request with `csr`. Until the next step,
+   `abort` or `overdue` can cancel the generation.
 2. The leader *mints* it: it creates the root and signs the certificates. `minted` stores them and starts the *trust*
    phase.
 3. Each member adds the new root to its trusted roots, and reports that with `trusted`. The voters also *endorse* the
@@ -18,11 +19,11 @@ The `genesis` command creates the first generation. Every later one goes through
 
 The trust phase comes before the switch phase so that the members can link at every point of the rotation.
 
-Everything here runs inside `apply`, so it only validates and records what the nodes have done. When a node proposes
-each command is decided in `reconciliation.decisions`, and `state.machine` lists the rules. A command's handler receives
-the tables, the cluster time in milliseconds, and the command's arguments. A *pin* is the fingerprint of a key with
-which a member may link. A `txid` is a label that the proposer gives to a generation, and that becomes part of its
-manifest.
+Everything here runs inside `apply`, so it only validates and records what the nodes have done.
+`reconciliation.decisions` determines when a node proposes each command, and `state.machine` lists the rules. A
+command's handler receives the tables, the cluster time in milliseconds, and the command's arguments. A *pin* is the
+fingerprint of a key with which a member may link. A `txid` is a label that the proposer gives to a generation, and that
+becomes part of its manifest.
 """
 
 from __future__ import annotations
@@ -340,9 +341,9 @@ def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[
 def start_generation(tables: WritableClusterTables, time: int, txid: str, *, patient: bool) -> Generation:
     """Return a new generation in the `collect` phase. It is registered as pending, but the caller must store it.
 
-    Voters and learners take part if they have a certificate and are awake, and observers if they have a standing
-    request. If a request is still missing at the deadline, a `patient` generation is aborted. Any other proceeds
-    without that member, provided that enough members remain.
+    Voters and learners take part if they have a certificate and are awake, and observers if `standing_requests` has a
+    request for them. If a request is still missing at the deadline, a `patient` generation is aborted. Any other
+    proceeds without that member, provided that enough members remain.
 
     Raises `Rejected` if too few members take part to endorse the generation, since it would then wait forever.
     """
@@ -382,7 +383,7 @@ def start_generation(tables: WritableClusterTables, time: int, txid: str, *, pat
 
 
 def _forget_old_generations(tables: WritableClusterTables, newest: int) -> None:
-    """Delete the generations that are more than `MAX_OLD_GENERATIONS` older than generation `newest`."""
+    """Delete the generations more than `MAX_OLD_GENERATIONS` older than `newest`, except the one in force."""
     active = tables.active()
     oldest_kept = max(0, newest - MAX_OLD_GENERATIONS)
     for key, _ in tables.scan(GENERATION, stop=oldest_kept.to_bytes(4, "big"), limit=MAX_OLD_GENERATIONS):
@@ -431,7 +432,7 @@ def exclude(tables: ClusterTables, generation: Generation, node_ids: Sequence[st
 
 
 def endorsement_needed(asleep: Sequence[Member]) -> Rejected:
-    """Return the error for a manifest that too few voters can endorse, since those `asleep` missed a generation."""
+    """Return the error raised when too few voters can endorse a manifest. `asleep` lists those that cannot."""
     names = ", ".join(member.name for member in asleep)
     return rejected(
         "endorsement-needed",
@@ -629,6 +630,7 @@ def _trusted(tables: WritableClusterTables, time: int, number: int, node_id: str
     """Record that a member trusts the new root, and store its endorsement.
 
     `endorsement` is [public key, signature] if the previous manifest names the member as a voter, and empty otherwise.
+    It is ignored after the `trust` phase.
     """
     pending = tables.check_pending(number)
     if node_id in pending.trusted or node_id in pending.endorsements:
@@ -662,8 +664,9 @@ def awaited_members(tables: ClusterTables, generation: Generation) -> set[str]:
 def advance(tables: WritableClusterTables, time: int, pending: Generation) -> None:
     """Store the generation, and enter the `switch` phase once all members trust it and a majority has endorsed it.
 
-    If a member is leaving with this generation, only the `switch` command enters that phase. The member is removed at
-    that moment and must not be the leader then, and a leaving leader never proposes the command.
+    If a member is leaving with this generation, only the `switch` command enters that phase. That member is removed at
+    this point, so it must not be the leader. Waiting for the command ensures this, because a leaving leader never
+    proposes it.
     """
     if (
         pending.phase == "trust"

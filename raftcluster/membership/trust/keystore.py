@@ -8,7 +8,8 @@
     certificates/chain                      the public manifest chain, as far as this node has followed it
     certificates/endorsed                   the newest manifest that this node has endorsed
 
-Each file is replaced atomically and durably, in this order, so nothing has to be rolled back after a crash.
+Each file is replaced atomically and durably, and a generation's files are written in the order shown, so nothing has to
+be rolled back after a crash.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ from raftcluster.transport.certificates import (
 from raftcluster.transport.ports import Identity, Peer, SubjectId
 
 UNNUMBERED: Final = 0
-"""Folder for the spare key, which has no generation yet. Used by joiners, observers and returning members."""
+"""Folder number for the spare key, which has no generation yet.
+
+Joiners, observers and members that are being readmitted use a spare key.
+"""
 _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----.{1,8192}?-----END [A-Z ]{0,20}PRIVATE KEY-----", re.DOTALL
 )

@@ -5,7 +5,7 @@ Errors are `Rejected` with a stable code:
     chain-unknown     the chain does not contain the known root or link
     chain-broken      a link does not follow from the previous one
     chain-unendorsed  a link is endorsed by less than a majority of the previous voters
-    chain-forked      there are two different links with one number; names the nodes that have endorsed both
+    chain-forked      two different links have the same number; the message names the nodes that endorsed both
 """
 
 from __future__ import annotations

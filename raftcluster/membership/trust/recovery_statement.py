@@ -8,7 +8,7 @@ from members that have no link. It also reports any cluster that answers at a me
 The members that were given up may still form a quorum: after a planned stop, a single host does. To keep two histories
 from growing unnoticed, the recovered node's firewall admits those members, and the node raises an alarm while any of
 them is running. A node that has seen the statement accepts no changes until it leaves the old cluster, or the recovered
-member is removed from that cluster.
+member is removed from that cluster. This does not apply if the recovery was forced alongside a running majority.
 
 If two members were recovered independently, the earlier recovery yields for as long as the later one answers. Both
 compare the same two signed timestamps, so exactly one of them accepts changes, whatever their clocks say.
@@ -155,8 +155,10 @@ def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Ad
 def standing_of(greeting: Mapping[str, Value] | None, cluster_id: str, node_id: str) -> MemberStanding:
     """Derive an unlinked member's standing from the `greeting` at its address, which is None if nothing answered.
 
-    The signature is not checked, because a host that was rolled back to a snapshot may not know the key. The result is
-    therefore only suitable for advice, which tells the operator to fetch a token from the member's host.
+    The signature of a recovery statement is not checked, because this host may have been rolled back to a VM snapshot
+    from before the member's current key. That is acceptable because the result never makes a node trust a host, change
+    its data or stop accepting changes. It only selects the advice for the operator, and can make `recover` refuse
+    unless it is forced. Following the advice takes a token, which the operator fetches from the real member's host.
     """
     if greeting is None:
         return MemberStanding.SILENT
@@ -353,7 +355,11 @@ class RecoveryInquiry(Background):
             self._directory.update_node(**{RECOVERED_MEMBERS: recovered})
 
     def _ask(self, member: Member, cluster_id: str) -> str:
-        """Query a member and store its statement. Return an alarm text if another cluster answers without one."""
+        """Query a member, and record it as recovered if it presents a valid statement.
+
+        Returns an alarm text if another cluster answers without such a statement, unless some member is already known
+        to have been recovered. Otherwise returns "".
+        """
         greeting = self._greeting((member.host, member.port))
         self._standings[member.node_id] = standing_of(greeting, cluster_id, member.node_id)
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
