@@ -200,7 +200,7 @@ class Archive:
         self._write(self.tombstone(cluster_id), tombstone)
 
     def copy_events(self, cluster_id: str, directory: Path) -> None:
-        """Copy the event log of a data directory, which may have grown since the last copy."""
+        """Copy a data directory's event log into the archive, replacing an earlier copy if the log has grown since."""
         log_files = files(directory / EVENTS)
         copy = self.events(cluster_id)
         if directory / EVENTS not in log_files:
