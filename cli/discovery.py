@@ -154,9 +154,10 @@ def discover(
 @click.command(cls=Command)
 @host_options
 def add(wanted: raftcluster.Wanted, how: dict[str, Any]) -> None:
-    """List HOSTS and any problems that prevent them from joining.
+    """Only inspect HOSTS; to add one, use `members add` or `push`.
 
-    Despite its name, this command does not add any host or change anything on HOSTS. To add hosts, use `push`.
+    This command changes nothing: it lists HOSTS and any problems that would prevent them from joining. To add a host to
+    the cluster, use `members add` and `join`, or `push`, which also installs raftcluster over SSH.
 
     Specify each host as HOST, HOST:PORT or USER@HOST:PORT, or use - to read hosts from standard input. The exit code is
     16 if there are problems.

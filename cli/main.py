@@ -28,6 +28,7 @@ Look at the cluster:
 Remove hosts:
   members remove HOST       Remove HOST, whether it is running or not.
   members replace OLD NEW   Remove OLD, and print a token that lets NEW join.
+  destroy --this-host       On a removed host: delete the node and its data.
   destroy --every-node      Tear down the whole cluster, on every host.
 Mail:
   greylist, quarantine      Manage the shared greylist, and held mail.
@@ -38,13 +39,17 @@ COMMAND --help describes a command. --help-all lists all commands and options.
 """
 """The text of --help. Together with the next shell prompt, it must fit 24 lines of 80 columns."""
 
-_REMOVE: Final = "To remove a host from the cluster, run `raftcluster members remove HOST` on any member."
+_REMOVE: Final = (
+    "To remove a host from the cluster, run `raftcluster members remove HOST` on any member.\n"
+    "Then clear that host by running `raftcluster destroy --this-host` on it."
+)
 _SUGGESTIONS: Final = {
     **dict.fromkeys(("remove", "rm", "delete", "evict", "kick", "leave"), _REMOVE),
     "replace": "To replace a host, run `raftcluster members replace OLD NEW` on any member.",
     **dict.fromkeys(("list", "ls", "member", "nodes", "hosts"), "To list the hosts, run `raftcluster members`."),
     **dict.fromkeys(("create", "bootstrap"), "To create a cluster, run `raftcluster init --name CLUSTER`."),
     **dict.fromkeys(("start", "run"), "To run the node in the foreground, run `raftcluster serve`."),
+    **dict.fromkeys(("reset", "clear"), "To clear a removed host, run `raftcluster destroy --this-host` on it."),
     "teardown": "To tear down the whole cluster, run `raftcluster destroy --every-node`.",
     "help": "Run `raftcluster --help` for the everyday commands, or `raftcluster --help-all` for all of them.",
 }
@@ -68,7 +73,7 @@ class _Main(Commands):
         """Find the command that `args` begins with. For a common wrong guess, fail with a hint at the right command."""
         word = args[0]
         if word in _SUGGESTIONS and word not in self.commands and not ctx.resilient_parsing:
-            ctx.fail(f"No such command {word!r}. {_SUGGESTIONS[word]}")
+            ctx.fail(f"No such command {word!r}.\n{_SUGGESTIONS[word]}")
         return super().resolve_command(ctx, args)
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
