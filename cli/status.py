@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Collection, Mapping
 from datetime import timedelta
+from typing import Any
 
 import click
 
@@ -28,6 +30,8 @@ def status(watch: bool) -> None:
     If something is wrong, the output starts with the cause and a numbered list of alternatives for fixing it. Use the
     first one whose conditions all hold. If the node does not answer, the output shows whether it is stopped, fails to
     start, or hangs.
+
+    Counters that are zero are shown only with --json.
     """
     # A stalled node reports the stall only after the call timeout, so allow extra time for that answer to arrive.
     client = control(limits.CALL_SECONDS + _RESPONSE_MARGIN)
@@ -60,6 +64,17 @@ def _alarm_texts(status: NodeStatus) -> dict[str, str]:
     step = status.get("next_step")
     has_other_advice = step is not None and (bool(step["command"]) or step.get("code") not in (None, *codes))
     return {each.title: each.text if has_other_advice else str(each) for each in alarms} | new
+
+
+def _member_table(status: NodeStatus) -> list[dict[str, output.Cell]]:
+    """Return the table of members. It has a column for raftcluster's version unless the product already shows it."""
+    rows = listed_members(status)
+    has_own_product = any(row["product"].partition("/")[0] != "raftcluster" for row in rows)
+    return [
+        _member_cells(row, row["name"] in status.get("arbiters", ()))
+        | ({"raftcluster": row.get("version")} if has_own_product else {})
+        for row in rows
+    ]
 
 
 def _member_cells(row: MemberRow, is_arbiter: bool) -> dict[str, output.Cell]:
@@ -100,6 +115,11 @@ def _show_step(step: NextStep) -> None:
         output.echo(output.text(line))
 
 
+def _notable(values: Mapping[str, Any] | None, without: Collection[str] = ()) -> dict[str, Any]:
+    """Return the values that are not zero or empty, except those named in `without`. False counts as a value."""
+    return {name: each for name, each in (values or {}).items() if (each or each is False) and name not in without}
+
+
 def _show_status(status: NodeStatus) -> None:
     """Print the status, with names instead of ids and without the details that only a bug report needs."""
     if step := status.get("next_step"):
@@ -107,7 +127,7 @@ def _show_status(status: NodeStatus) -> None:
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
     facts = {
         "node": f"{status['name']} ({status['id']})",
-        "cluster": status["cluster_id"],
+        "cluster": f"{status['cluster']} ({status['cluster_id']})" if "cluster" in status else status["cluster_id"],
         "role": status["role"],
         "leader": leader or "none: no quorum, or an election is in progress",
         "preferred": ", ".join(status.get("preferred", ())),
@@ -122,17 +142,23 @@ def _show_status(status: NodeStatus) -> None:
         facts["copy"] = "; ".join(map(_copy_text, copies))
     if note := status.get("two_hosts"):
         facts["two hosts"] = note
-    mail_log = dict(status.get("maillog", {}))
+    policy = dict(status.get("policy", {}))
+    if policy.get("asked_ms") == 0:  # This zero matters: it usually means that Postfix is not set up.
+        policy["asked_ms"] = "never"
+    mail_log: dict[str, Any] = dict(status.get("maillog", {}))
+    export = mail_log.pop("export", None)
+    if mail_log.get("enabled"):
+        del mail_log["enabled"]
     blocks = {
-        "members": [_member_cells(row, row["name"] in status.get("arbiters", ())) for row in listed_members(status)],
+        "members": _member_table(status),
         "observers": observers_line(status),
         "alarms": _alarm_texts(status),
-        "firewall": status.get("firewall"),
-        "policy": status.get("policy"),
+        "firewall": _notable(status.get("firewall")),
+        "policy": _notable(policy),
         "files": status["files"]["folder"] if "files" in status else None,
-        "quarantine": status.get("quarantine"),
-        "export": mail_log.pop("export", None),
-        "mail log": mail_log,
+        "quarantine": _notable(status.get("quarantine")),
+        "export": _notable(export, without=("position", "sent")),
+        "mail log": _notable(mail_log, without=("first", "last", "bytes")),
     }
     shown = {name: value for name, value in facts.items() if value or name not in ("preferred", "warnings", "failure")}
     output.document(shown | {name: block for name, block in blocks.items() if block})

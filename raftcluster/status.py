@@ -53,6 +53,8 @@ class MemberRow(TypedDict):
     clock_skew: float | None
     round_trip: float | None
     product: str
+    version: NotRequired[str | None]
+    """The member's version of raftcluster. None if the member is not linked, or runs a release before 0.7."""
 
 
 class AlarmRow(TypedDict):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from raftcluster.config.api import Config
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.internal.version import VERSION
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reporting.two_hosts import two_hosts_note
@@ -21,6 +22,10 @@ from raftcluster.node.membership import NodeMembership
 from raftcluster.node.replication import Replication
 from raftcluster.status import MemberRow, NodeStatus, ReplicaStatus, Role
 from raftcluster.transport.ports import LinkInfo
+
+VERSION_FIELD: Final = "version"
+"""The field of the hello in which a node states its version of raftcluster."""
+_VERSION_LENGTH: Final = 64  # A peer must not be able to inflate the status.
 
 
 class StatusReader:
@@ -155,7 +160,13 @@ def member_row(member: Member, link: LinkInfo | None, own: ReplicaStatus, match:
         "clock_skew": own["clock_skews"].get(member.node_id),
         "round_trip": None if link is None else link.round_trip,
         "product": member.product,
+        "version": VERSION if is_me else _peer_version(link),
     }
+
+
+def _peer_version(link: LinkInfo | None) -> str | None:
+    version = None if link is None else link.hello.get(VERSION_FIELD)
+    return version[:_VERSION_LENGTH] if isinstance(version, str) else None
 
 
 def _role(is_leader: bool, member: str, voters: Collection[str], *, is_observer: bool) -> Role:
