@@ -30,6 +30,7 @@ from raftcluster.leases import remote as leases
 from raftcluster.machine import ReadTables
 from raftcluster.notifications import remote as notifications
 from raftcluster.server import status_api
+from raftcluster.server.status_api import StatusApi
 
 T = TypeVar("T")
 
@@ -268,7 +269,7 @@ class RemoteObjects(ApiPart):
             lines.close()
 
 
-class NodeApi(status_api.StatusApi):
+class NodeApi(StatusApi):
     """The node's API for another process: the common base of `Client` and `Worker`."""
 
     def __init__(self, path: str | os.PathLike[str], timeout: float | None) -> None:

@@ -11,6 +11,7 @@ from raftcluster.calls.results import DeskLinkDict, RevokedLinksDict, WebTokenDi
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.leases.remote import RemoteLeases
 from raftcluster.server import admin
+from raftcluster.server.admin import ClusterClient
 from raftcluster.server.api import SHARED_TABLES, NodeApi
 from raftcluster.server.web import desk_links as links
 from raftcluster.server.web import tokens as web_tokens
@@ -20,7 +21,7 @@ CORE_TABLES: Final = (*SHARED_TABLES, admin.CALLS, CALLS)
 """All call tables of the core."""
 
 
-class CoreClient(admin.ClusterClient, NodeApi):
+class CoreClient(ClusterClient, NodeApi):
     """The part of `Client` that needs neither the mail code nor the format of backups."""
 
     def __init__(self, path: str | os.PathLike[str], *, timeout: float = ANSWER_SECONDS) -> None:
