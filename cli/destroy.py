@@ -39,7 +39,7 @@ def destroy(
     tombstone: BinaryIO | None,
     reason: str,
 ) -> None:
-    """Destroy the cluster and delete the data of all nodes, or only that of this host.
+    """Delete the data of the whole cluster, or only of this host.
 
     Also deletes held mail and firewall rules, and uninstalls raftcluster where it was installed by `push`. The shared
     tables are left in place, so that mail keeps flowing.
