@@ -17,7 +17,7 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.cluster import node_options, realm_option, show_joined
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
 from raftcluster.cli.members import observer_option
-from raftcluster.errors import InProgress, NotRunning, Unavailable
+from raftcluster.errors import InProgress, NotRunning, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 
@@ -62,11 +62,27 @@ def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) ->
     if abort:
         number = control().certs.abort(reason=reason, author=author())
     else:
-        number = control().certs.rotate(exclude=exclude, reason=reason, author=author())
+        number = _start(exclude, reason, 0 if no_wait else WAIT_SECONDS)
         if not no_wait:
             _wait(control().certs, number)
     state = "given up" if abort else "begun" if no_wait else "in force"
     output.result({"generation": number, "state": state}, f"generation {number}: {state}")
+
+
+def _start(exclude: tuple[str, ...], reason: str, seconds: float) -> int:
+    """Start a generation, after waiting up to `seconds` for a pending one, such as that of an interrupted command.
+
+    The pending generation cannot take its place, because its keys may predate the reason for this renewal.
+    """
+    end = time.monotonic() + seconds
+    while True:
+        try:
+            return control().certs.rotate(exclude=exclude, reason=reason, author=author())
+        except Rejected as error:
+            if error.code != "generation-under-way" or time.monotonic() >= end:
+                raise
+            progress(f"waiting: {error.message}")
+        time.sleep(POLL_SECONDS)
 
 
 def _wait(certificates: Any, number: int) -> None:
@@ -75,8 +91,9 @@ def _wait(certificates: Any, number: int) -> None:
     while time.monotonic() < end:
         try:
             certificates.wait(number, seconds=POLL_SECONDS)
-        except NotRunning:
-            raise
+        except NotRunning as error:
+            text = f"generation {number} has begun, but {error.message}"
+            raise InProgress(text, subject=error.subject, remedy="see raftcluster certs on another member") from error
         except Unavailable:
             with suppress(Unavailable):
                 text = certificates.progress(number)

@@ -28,6 +28,8 @@ from raftcluster.cli.common import (
 )
 from raftcluster.internal.arguments import plain_name
 
+_PORT = 9777
+
 realm_option = click.option(
     "--realm",
     help="Trust realm (Kerberos realm) of this host, instead of the detected one.",
@@ -60,8 +62,8 @@ def node_options(command: F) -> F:
         click.option(
             "--listen",
             type=Address(),
-            default=("0.0.0.0", 9777),
-            show_default="0.0.0.0:9777",
+            default=("0.0.0.0", _PORT),
+            show_default=f"0.0.0.0:{_PORT}",
             help="Address to listen on for other nodes.",
         ),
         click.option(
@@ -138,7 +140,7 @@ def init(
 
 
 @click.command(cls=Command)
-@click.argument("address", type=Address())
+@click.argument("address", type=Address(_PORT))
 @app_option
 @node_options
 @click.option(
@@ -150,7 +152,9 @@ def init(
 @reason_option
 @if_needed_option
 def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) -> None:
-    """Join a cluster through its member at ADDRESS (HOST:PORT). The output explains how to start the node.
+    """Join a cluster through its member at ADDRESS. The output explains how to start the node.
+
+    ADDRESS is HOST, or HOST:PORT if the port is not 9777. If the command is interrupted, run it again.
 
     Reads the token that `raftcluster invite` printed from standard input, or prompts for it at a terminal. With
     --if-needed, does nothing and reads no token if the data directory already contains a node.
@@ -163,7 +167,7 @@ def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) ->
 
 
 @click.command(cls=Command)
-@click.argument("address", type=Address(), required=False)
+@click.argument("address", type=Address(_PORT), required=False)
 @click.option(
     "--invited",
     "has_token",
@@ -179,8 +183,8 @@ def rejoin(address: tuple[str, int] | None, has_token: bool, node: str | None, a
     Use this command on a stopped node whose data is damaged, differs from that of the other members, or was rolled back
     to an earlier state. The node keeps its name, addresses, local settings and logs.
 
-    Contacts the members that the node knows, or the member at ADDRESS (HOST:PORT). The other members must have a quorum
-    without this node. If the command is interrupted, run it again.
+    Contacts the members that the node knows, or the member at ADDRESS (HOST or HOST:PORT). The other members must have
+    a quorum without this node. If the command is interrupted, run it again.
     """
     program = load_app(app)
     token = read_token() if has_token else None

@@ -220,12 +220,16 @@ class Address(_ParamType):
 
     name = "host:port"
 
+    def __init__(self, default_port: int | None = None) -> None:
+        self._default_port = default_port
+
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, int]:
         if isinstance(value, tuple):
             return value
         text = with_brackets(str(value))
+        default_port = None if text.strip().isdigit() else self._default_port  # A bare number is a port without a host.
         try:
-            address = to_address(text, self.name)
+            address = to_address(text, self.name, default_port)
         except Rejected as error:
             self.fail(f"{value!r} is not HOST:PORT; {error.remedy}", param, ctx)
         if text != value:

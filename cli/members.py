@@ -23,10 +23,12 @@ from raftcluster.cli.common import (
     json_option,
     reason_option,
 )
+from raftcluster.errors import Rejected
 
 observer_option = click.option(
     "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
 )
+removed_option = click.option("--removed", is_flag=True, help="Include removed members.")
 force_option = click.option(
     "--force", is_flag=True, help="Remove a running member even if it has the only copies of held messages."
 )
@@ -58,13 +60,25 @@ def _show_invitation(invited: IssuedInvitationDict) -> None:
 
 
 @click.group(cls=Commands, invoke_without_command=True)
-@click.option("--removed", is_flag=True, help="Include removed members.")
+@removed_option
 @json_option
 @click.pass_context
 def members(ctx: click.Context, removed: bool) -> None:
     """List or change the cluster's members. Without a subcommand, list them."""
     if ctx.invoked_subcommand is None:
-        output.result(control().members.list(removed=removed), _show_members)
+        ctx.invoke(list_members, removed=removed)
+
+
+@members.command("list")
+@removed_option
+def list_members(removed: bool) -> None:
+    """List the cluster's members."""
+    parent = click.get_current_context().parent
+    removed |= parent is not None and parent.params.get("removed", False)
+    output.result(control().members.list(removed=removed), _show_members)
+
+
+members.add_command(invite, "add")
 
 
 def _show_members(found: list[MemberDict]) -> None:
@@ -97,8 +111,10 @@ def remove(name: str, force: bool, reason: str) -> None:
     other running members would have no quorum, or if the member is running and has the only copies of held messages.
     """
     removed = control().members.remove(name, reason=reason, author=author(), force=force)
-    hint = f"to delete its data, keys and firewall rules, run on {removed['name']}: raftcluster destroy --this-host"
-    output.result(removed, f"removed {removed['name']}\n{hint}")
+    name = removed["name"]
+    done = f"{name} has already been removed" if removed["role"] == "removed" else f"removed {name}"
+    hint = f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
+    output.result(removed, f"{done}\n{hint}")
 
 
 @members.command()
@@ -111,10 +127,17 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     """Remove the member OLD and invite the host NEW.
 
     OLD may be down, and NEW may be the same name as OLD. As with `invite`, only the token is written to standard
-    output.
+    output. If the command is interrupted, run it again to get the token.
     """
-    invited = control().members.replace(old, new, ttl, addresses=addresses, reason=reason, author=author(), force=force)
-    output.result(invited, _show_invitation)
+    try:
+        invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
+    except Rejected as error:
+        if error.code != "already-replaced":
+            raise
+        text = f"no change: {error.message}"
+        output.result({"name": error.subject, "token": None}, lambda _: output.echo(text, err=True))
+    else:
+        output.result(invited, _show_invitation)
 
 
 @members.command()

@@ -139,7 +139,7 @@ def join(
 
     The call blocks until the cluster has admitted the member, but does not start a node. Once started, the node is a
     learner, and becomes a voter when it has caught up, unless it was invited as an observer. It is safe to retry with
-    the same directory and token.
+    the same directory and token: if that join has already completed, the call returns its result.
 
     Args:
         path: The data directory. It must be empty or missing, or left over from an interrupted call.
@@ -161,7 +161,8 @@ def join(
     Raises:
         Rejected: An argument is invalid, or the cluster does not admit the node. For example, the token has expired or
             belongs to another cluster, or the applications or the clocks differ.
-        Unavailable: The member does not answer, or cannot admit a node right now. A retry may succeed.
+        Unavailable: The member does not answer, or cannot admit a node right now. A retry may succeed. If the
+            cluster may have admitted the node, the error is also an `OutcomeUnknown`.
         LinkRefused: The member refused the connection.
         StorageRefusal, MissingPrivilege, Refusal: The directory or the firewall cannot be used, as for `init`.
     """

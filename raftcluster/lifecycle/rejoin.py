@@ -42,7 +42,8 @@ from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_exte
 from raftcluster.lifecycle.stopped_host import step_instead_of_start
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining.join import FormerMember, join
-from raftcluster.membership.joining.node_record import REJOINED, has_mail
+from raftcluster.membership.joining.join_protocol import JoinInterrupted
+from raftcluster.membership.joining.node_record import JOINED_WITH, REJOINED, has_mail
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.records import rejected
@@ -70,6 +71,9 @@ _HOST_ENTRIES: Final = frozenset(["VERSION", "LOCK", BEFORE, DESTROYED, FORMER, 
 
 The event log and the extensions' folders also stay.
 """
+
+_FORMER_ID: Final = "former_id"
+"""Field of node.json with the id of the member that `rejoin` replaced."""
 
 _RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
@@ -150,6 +154,9 @@ def rejoin(
         old = _old_node(directory, decision)
         chosen = choose_extensions(load_mail, has_mail(old), extensions)
         staying = {folder for extension in chosen for folder in extension.folders}
+        if decision is None and invitation is not None and _has_just_rejoined(directory, old, invitation):
+            progress(f"{old['name']} has already rejoined with this token")
+            return _result(directory, old[_FORMER_ID])
         if decision is None:
             _check_exchangeable(directory, old, staying)
             ask = partial(
@@ -241,7 +248,7 @@ def _join(
         except (Rejected, Unavailable, OutcomeUnknown) as error:
             errors.append(error)
     new = DataDirectory.look(stage / "new")
-    new.update_node(**{REJOINED: True})
+    new.update_node(**{REJOINED: True, _FORMER_ID: old["node_id"]})
     # Clean up what an interrupted `join` leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])
     (stage / "new" / "join.json").unlink(missing_ok=True)
@@ -300,7 +307,8 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
         if errors:
             remedy += ". If they are running, check the network path to them"
             remedy += f". If {name} was removed, firewalls keep it out; {_INVITE.format(name)}"
-        return Unavailable(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
+        kind = JoinInterrupted if any(isinstance(each, OutcomeUnknown) for each in errors) else Unavailable
+        return kind(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: (each.code == "older-version", each.code == "no-quorum"))
     if error.code in _REMEDIES:
         return classified(rejected(error.code, error.message, subject=name, remedy=_REMEDIES[error.code].format(name)))
@@ -332,9 +340,20 @@ def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
         _move(_member_data(stage / "new", staying), root)
     if exists(stage):
         shutil.rmtree(stage)
-    new = directory.read_node()
+    result = _result(directory, old["node_id"])
     directory.remove(REJOIN)
-    return Rejoined(new["cluster"], new["name"], new["node_id"], old["node_id"], str(aside))
+    return result
+
+
+def _result(directory: DataDirectory, former_id: str) -> Rejoined:
+    new = directory.read_node()
+    return Rejoined(new["cluster"], new["name"], new["node_id"], former_id, str(directory.path / FORMER / former_id))
+
+
+def _has_just_rejoined(directory: DataDirectory, node: Mapping[str, Any], invitation: Token) -> bool:
+    """Return True if `node` was created by a rejoin with `invitation`, and has not run since."""
+    has_run = any(exists(directory.path / name) for name in ("machines.json", "receipts.json", "tables"))
+    return _FORMER_ID in node and invitation.id in node.get(JOINED_WITH, ()) and not has_run
 
 
 def _staging_folder(directory: DataDirectory, old: Mapping[str, Any]) -> Path:

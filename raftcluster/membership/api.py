@@ -11,12 +11,12 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Literal
 
 from raftcluster.codec import Value
-from raftcluster.errors import InProgress, OutcomeUnknown, Rejected, Removed, Unavailable
+from raftcluster.errors import InProgress, OutcomeUnknown, Rejected, Removed, TryAgain, Unavailable
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.repetitions import is_repetition
@@ -31,15 +31,22 @@ from raftcluster.membership.changes.removal import (
     removal_stage,
     weakens_chain,
 )
+from raftcluster.membership.reporting import member_history
 from raftcluster.membership.state import audit_trail
 from raftcluster.membership.state.audit_trail import MembershipChange, attributed
 from raftcluster.membership.state.features import Feature, listed
-from raftcluster.membership.state.member_commands import MAX_INVITED_ADDRESSES, RENAME_MEMBER
+from raftcluster.membership.state.member_commands import (
+    EXPIRED_TOKEN_RETENTION_MS,
+    MAX_INVITED_ADDRESSES,
+    MAX_TOKEN_LIFETIME,
+    RENAME_MEMBER,
+)
 from raftcluster.membership.state.preference import FEATURE as PREFERRED_LEADERS
 from raftcluster.membership.state.preference import read_preference
 from raftcluster.membership.state.product import FEATURE as RENAME_PRODUCT
+from raftcluster.membership.state.product import check_product
 from raftcluster.membership.state.records import ClusterFacts, Invitation, Member, product_name, rejected
-from raftcluster.membership.state.tables import ClusterTables, ClusterView, check_address, check_name
+from raftcluster.membership.state.tables import MAX_INVITATIONS, ClusterTables, ClusterView, check_address, check_name
 from raftcluster.membership.temporary import classified, try_again
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
@@ -50,6 +57,8 @@ DEFAULT_TOKEN_LIFETIME = 3600.0
 POLL_INTERVAL = 0.05
 FEATURE_TIMEOUT = 1.0
 """Default seconds to wait for a feature to be enabled. Running members report it within tens of milliseconds."""
+CATCH_UP_TIMEOUT = 2.0
+"""Seconds to wait for the leader to confirm that a command has nothing left to do."""
 MEMBER_CHANGE_TIMEOUT = 15.0
 """Default seconds to wait for a membership change.
 
@@ -66,8 +75,12 @@ class Members:
     audit trail along with this node's name. A member can be specified by name or by node id. If there is no such
     member, `Rejected` is raised with the code `no-member`.
 
-    Every change needs a quorum. It raises `Unavailable` if the cluster cannot accept it, and `OutcomeUnknown` if it may
-    have been applied.
+    Every change needs a quorum. It raises `Unavailable` if the cluster cannot accept it, `OutcomeUnknown` if it may
+    have been applied, and `InProgress` if it is committed but unfinished. Where a method raises `Rejected` because a
+    member is down or another change is under way, the error is a `TryAgain`.
+
+    A change checks its arguments before it alters anything. After an interruption, call it again: it finishes the work,
+    or finds that nothing is left to do.
     """
 
     def __init__(
@@ -148,9 +161,9 @@ class Members:
             deadline: How long to wait for the members, in seconds.
 
         Raises:
-            Rejected: This node does not support the feature, or another member did not report it in time (code
-                `feature-missing`). In the second case the request remains in effect, and the feature is enabled as soon
-                as the last member reports it.
+            Rejected: This node does not support the feature (code `feature-missing`).
+            TryAgain: Another member did not report it in time (also `feature-missing`). The request remains in effect,
+                and the feature is enabled as soon as the last member reports it.
         """
         if name not in self._features:
             raise rejected("feature-missing", f"this version does not support the feature {name}", subject=name)
@@ -183,7 +196,8 @@ class Members:
         """Rename the member `old` to `new`, and return the renamed member. The member may be down.
 
         It keeps its id, address and data, and its configuration overrides are copied to the new name. The node itself
-        uses the new name from its first start after it learns of the change.
+        uses the new name from its first start after it learns of the change. If `old` has already been renamed to
+        `new`, nothing changes.
 
         Raises:
             Rejected: Another member has the name (code `name-taken`), the name is invalid (`bad-name`), or a member
@@ -191,10 +205,13 @@ class Members:
         """
         if self._has_earlier_attempt_succeeded():
             return self.get(new)
-        member = self.get(old)
         name = plain_name(new)
+        if read(self._host).named(plain_name(old)) is None and self._was_renamed(plain_name(old), name):
+            return self.get(name)
+        member = self.get(old)
         if name != member.name:
             check_name(name)
+            check_note(author, reason)
             if read(self._host).named(name) is not None:
                 raise rejected("name-taken", f"{name} is already a member", subject=name, remedy="choose another name")
             self.enable_feature(RENAME_MEMBER)
@@ -203,6 +220,23 @@ class Members:
         return self.get(member.node_id)
 
     arename = twin(rename)
+
+    def _was_renamed(self, old: str, new: str) -> bool:
+        if not member_history.was_renamed(self.log(audit_trail.MAX_ENTRIES), old, new):
+            return False
+        view = self._latest_view()
+        return view.named(old) is None and view.named(new) is not None
+
+    def _latest_view(self) -> ClusterView:
+        """Return the tables with every committed change, or raise `TryAgain` if there is no quorum.
+
+        A node that lags or is cut off must not report that the work is already done, since it may have been undone.
+        """
+        try:
+            return self._host.query(MACHINE, ClusterView.read, consistency="linearizable", deadline=CATCH_UP_TIMEOUT)
+        except Unavailable as error:
+            text = f"the change appears to be done, but no quorum confirms that: {error.message}"
+            raise try_again("no-quorum", text, subject=error.subject, remedy=error.remedy) from error
 
     @draws_one_id
     def rename_product(self, product: str, *, reason: str = "", author: str = "") -> None:
@@ -216,6 +250,8 @@ class Members:
                 under the name from before an earlier rename (`renaming`), or `product` is malformed (`bad-product`).
         """
         if product_name(self.facts().product) != product_name(product):
+            check_product(product)
+            check_note(author, reason)
             self.enable_feature(RENAME_PRODUCT)
             administer(self._host, ["product", product], author, reason)
 
@@ -269,6 +305,7 @@ class Members:
         node_ids = [member.node_id for member in chosen]
         if not node_ids and PREFERRED_LEADERS not in read(self._host).enabled:
             return []  # There is nothing to undo, and enabling the feature would prevent a downgrade.
+        check_note(author, reason)
         self.enable_feature(PREFERRED_LEADERS)
         return list_(administer(self._host, ["prefer", node_ids], author, reason))
 
@@ -321,6 +358,7 @@ class Members:
                 (`feature-missing`).
         """
         sources = self._sources(plain_name(name), addresses)
+        self._check_invitation(plain_name(name), ttl_s, author, reason)
         view = read(self._host)
         if view.active is None:
             raise unfounded()
@@ -347,6 +385,18 @@ class Members:
         return token
 
     ainvite = twin(invite)
+
+    def _check_invitation(self, name: str, ttl_s: float, author: str, reason: str) -> None:
+        """Raise the error with which the cluster would reject an invitation, before anything else is changed for it."""
+        check_name(name)
+        check_note(author, reason)
+        if not 0 < ttl_s <= MAX_TOKEN_LIFETIME:
+            text = f"an invitation lives 1 to {MAX_TOKEN_LIFETIME} seconds, not {ttl_s:.0f}"
+            raise rejected("malformed", text, subject="ttl")
+        oldest = read(self._host).time - EXPIRED_TOKEN_RETENTION_MS
+        if sum(token.expires >= oldest for token in Tokens(self._host).list()) >= MAX_INVITATIONS:
+            text = f"the cluster already stores {MAX_INVITATIONS} invitations, which is the limit"
+            raise try_again("too-many-tokens", text, remedy="wait until a day after one of them has expired")
 
     def _sources(self, name: str, addresses: Sequence[str]) -> list_[str]:
         """Return the addresses that the firewall admits for an invitation: `addresses`, or else those of `name`."""
@@ -399,17 +449,28 @@ class Members:
         """
         if role not in roles.ROLES:
             raise rejected("bad-role", f"{role!r:.80} is not a role", subject="role", remedy="use voter or observer")
-        member = self.get(name)
+        check_note(author, reason)
         end = time.monotonic() + deadline
-        if member.role != role and (role == "observer" or roles.FEATURE in read(self._host).enabled):
+        if self.get(name).role == role:
+            with suppress(TryAgain):  # Released versions need no quorum for this answer.
+                self._latest_view()
+        member = self.get(name)
+        if member.role == role:
+            return member
+        if not _is_changing_to(read(self._host), member.node_id, role):
             self._start_role_change(member, role, end, author, reason)
-        if not _wait(lambda: self.get(member.node_id).role == role, end - time.monotonic()):
-            raise InProgress(
-                f"changing the role of {member.name} to {role} did not finish within {deadline:g} s",
-                subject=member.name,
-                remedy="it continues in the background; see the alarms in `raftcluster status`",
-            )
-        return self.get(member.node_id)
+        change = f"changing the role of {member.name} to {role}"
+        with committed(change):
+            if not _wait(lambda: not _is_changing_to(read(self._host), member.node_id, role), end - time.monotonic()):
+                raise InProgress(
+                    f"{change} did not finish within {deadline:g} s",
+                    subject=member.name,
+                    remedy="it continues in the background; see the alarms in `raftcluster status`",
+                )
+            member = self.get(member.node_id)
+        if member.role != role:
+            raise Unavailable(f"{change} was canceled by another command", subject=member.name, remedy="try again")
+        return member
 
     aset_role = twin(set_role)
 
@@ -453,7 +514,7 @@ class Members:
             force: If true, remove a running member even if the cluster loses such files.
 
         Returns:
-            The member as it was before the removal.
+            The member as it was before the call. Its `role` is "removed" if it had already been removed.
 
         Raises:
             Rejected: Too few other members are up to commit the removal or endorse the next certificates (code
@@ -464,22 +525,13 @@ class Members:
             InProgress: The member was not removed within `wait_s` seconds, or the new certificates did not follow in
                 time. The removal is already committed, and the leader continues with it.
         """
-        # A retry inside `once` finds its member already removed. That member is the most recent one with this name.
-        rows = read(self._host).members.values()
-        namesakes = [row for row in rows if plain_name(name) in (row.name, row.node_id)]
-        if namesakes and all(row.role == "removed" for row in namesakes) and self._has_earlier_attempt_succeeded():
-            return max(namesakes, key=lambda member: member.generation)
-        member = self.get(name)
-        self._check_removal(member)
-        if not force and self._quorum is not None and member.node_id in self._quorum().up:
-            remedy = f"keep {member.name} running, and try again when another member has fetched them"
-            check_nothing_lost(files_only_on(member, self._recorded_files, wait_s), remedy)
-            self._check_removal(member)  # A member may have stopped during the wait.
-        if member.node_id == self._host.id:
-            self._renew_without_this_node(author, reason)
-        administer(self._host, ["leaving", member.node_id], author, reason)
+        check_note(author, reason)
+        member = self._present_or_removed(name)
+        if member.role != "removed" and read(self._host).removing != member.node_id:
+            self._start_removal(member, wait_s, force, author, reason)
         try:
-            is_done = self._wait_for_removal(member.node_id, wait_s)
+            with committed(f"the removal of {member.name}"):
+                is_done = self._wait_for_removal(member.node_id, wait_s)
         except Removed:  # The member was this node.
             return member
         if not is_done:
@@ -491,6 +543,25 @@ class Members:
         return member
 
     aremove = twin(remove)
+
+    def _present_or_removed(self, name: str) -> Member:
+        """Like `get`, but fall back to the most recent removed member with this name or node id."""
+        view = read(self._host)
+        namesakes = [row for row in view.members.values() if plain_name(name) in (row.name, row.node_id)]
+        if namesakes and view.named(plain_name(name)) is None and self._latest_view().named(plain_name(name)) is None:
+            return max(namesakes, key=lambda row: row.joined_at)
+        return self.get(name)
+
+    def _start_removal(self, member: Member, wait_s: float, force: bool, author: str, reason: str) -> None:
+        """Check that the cluster can do without `member`, and commit its removal."""
+        self._check_removal(member)
+        if not force and self._quorum is not None and member.node_id in self._quorum().up:
+            remedy = f"keep {member.name} running, and try again when another member has fetched them"
+            check_nothing_lost(files_only_on(member, self._recorded_files, wait_s), remedy)
+            self._check_removal(member)  # A member may have stopped during the wait.
+        if member.node_id == self._host.id:
+            self._renew_without_this_node(author, reason)
+        administer(self._host, ["leaving", member.node_id], author, reason)
 
     def _renew_without_this_node(self, author: str, reason: str) -> None:
         """Start the generation that this node's removal needs, if any, since it cannot wait for one afterward."""
@@ -549,7 +620,7 @@ class Members:
     ) -> Token:
         """Remove a member and invite a host in its place. If the member is an observer, the host becomes one too.
 
-        If the invitation fails after the member was removed, retry it by calling `invite`.
+        If `old` has already been removed, as by an interrupted call, only the invitation is created.
 
         Args:
             old: The member to remove. It may be down, but must not be this node.
@@ -563,26 +634,54 @@ class Members:
             The token for the new host, as returned by `invite`.
 
         Raises:
-            Rejected: `old` is this node (code `itself`), or `remove` or `invite` refused.
-            InProgress: The removal did not complete within `wait_s` seconds, and no token was created.
+            Rejected: `old` is this node (code `itself`), `new` has already joined in its place (`already-replaced`), or
+                `remove` or `invite` refused.
+            InProgress: The removal is committed, but no token was created. Call again to get one.
         """
-        if self.get(old).node_id == self._host.id:
+        member = self._present_or_removed(old)
+        name = plain_name(new)
+        if member.node_id == self._host.id:
             raise rejected("itself", f"{old} cannot replace itself", subject=old, remedy="ask another member")
-        if plain_name(new) != self.get(old).name and read(self._host).named(plain_name(new)) is not None:
+        if (namesake := read(self._host).named(name)) and namesake.node_id != member.node_id:
+            changes = self.log(audit_trail.MAX_ENTRIES)
+            if member.role == "removed" and member_history.has_joined_in_place_of(changes, member.name, name):
+                text = f"{member.name} has already been replaced by {name}"
+                raise rejected("already-replaced", text, subject=name, remedy="nothing to do")
             raise rejected("name-taken", f"{new} is already a member", subject=new, remedy="choose another name")
-        # Fail now, before the member is removed, if `invite` would reject the addresses.
-        self._sources(plain_name(new), addresses)
-        removed = self.remove(old, wait_s=wait_s, force=force, reason=reason, author=author)
+        self._sources(name, addresses)
+        self._check_invitation(name, ttl_s, author, reason)
+        observer = self._was_observer(member, name)
+        self.remove(member.node_id, wait_s=wait_s, force=force, reason=reason, author=author)
 
         def is_renewed() -> bool:
             view = read(self._host)
             return view.pending is None and not view.certified_removed()
 
-        _wait(is_renewed, wait_s)
-        observer = removed.role == "observer"
-        return self.invite(new, ttl_s, addresses=addresses, observer=observer, reason=reason, author=author)
+        with committed(f"the removal of {member.name}"):
+            _wait(is_renewed, wait_s)
+            try:
+                return self.invite(new, ttl_s, addresses=addresses, observer=observer, reason=reason, author=author)
+            except Rejected as error:  # Something has changed since the checks above.
+                error.message = f"{member.name} was removed, but {name} could not be invited: {error.message}"
+                raise
 
     areplace = twin(replace)
+
+    def _was_observer(self, member: Member, successor: str) -> bool:
+        """Return True if `member`, which may have been removed, is to be replaced by an observer."""
+        if member.role != "removed":
+            return member.role == "observer" or read(self._host).demoting == member.node_id
+        if roles.FEATURE not in read(self._host).enabled:
+            return False
+        role = member_history.role_before_removal(self.log(audit_trail.MAX_ENTRIES), member.name)
+        if role is None:
+            raise rejected(
+                "no-member",
+                f"{member.name} has already been removed, and its former role is no longer known",
+                subject=member.name,
+                remedy=f"run raftcluster invite {successor}, with --observer if the host should not vote",
+            )
+        return role == "observer"
 
     @draws_one_id
     def move(
@@ -606,9 +705,11 @@ class Members:
                 the address until it is restarted.
         """
         check_address(host, port)
+        check_note(author, reason)
         member = self.get(name)
         self._on_moved(member.node_id, (host, port))
         end = time.monotonic() + wait_s
+        is_sent = False
         while True:
             try:
                 administer(self._host, ["address", member.node_id, host, port], author, reason)
@@ -617,8 +718,9 @@ class Members:
                 self._on_moved(member.node_id, (member.host, member.port))
                 raise
             except (Unavailable, OutcomeUnknown) as error:  # The command is idempotent.
+                is_sent |= isinstance(error, OutcomeUnknown)
                 if time.monotonic() >= end:
-                    raise type(error)(
+                    raise (OutcomeUnknown if is_sent else Unavailable)(
                         f"until it is restarted, {self._host.name} dials and admits {member.name} at {host}:{port}, "
                         f"but no quorum has confirmed that address: {error.message}",
                         subject=member.name,
@@ -673,6 +775,12 @@ def _wait(is_done: Callable[[], bool], seconds: float) -> bool:
     return True
 
 
+def _is_changing_to(view: ClusterView, node_id: str, role: str) -> bool:
+    """Return True if the member is on its way to `role`. It is a learner until it gets there."""
+    member = view.live().get(node_id)
+    return member is not None and member.role == "learner" and (view.demoting == node_id) == (role == "observer")
+
+
 # ---- shared with `certs` and the packages above
 
 
@@ -711,6 +819,23 @@ def propose(host: Host, command: Value) -> Value:
         if error.code == "no-cluster":
             raise unfounded() from error
         raise classified(error) from None
+
+
+def check_note(author: str, reason: str) -> None:
+    """Raise `Rejected` if the audit trail would not accept `author` or `reason`."""
+    attributed(None, author, "", reason)
+
+
+@contextmanager
+def committed(change: str) -> Iterator[None]:
+    """Run the steps that follow the commit of `change`. An error from them must not claim that nothing was applied."""
+    try:
+        yield
+    except InProgress:
+        raise
+    except Unavailable as error:
+        text = f"{change} is committed, but the command did not finish: {error.message}"
+        raise InProgress(text, subject=error.subject, remedy="run the command again") from error
 
 
 def administer(host: Host, command: Value, author: str, reason: str) -> Value:

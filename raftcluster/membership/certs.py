@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import InProgress, RaftclusterError
+from raftcluster.errors import InProgress, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import is_address, to_names
 from raftcluster.internal.host import Host
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.membership.api import MACHINE, Members, administer, facts_of, read, unfounded
+from raftcluster.membership.api import MACHINE, Members, administer, check_note, facts_of, read, unfounded
 from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
 from raftcluster.membership.joining.admission import Admission, generation_progress
@@ -206,7 +206,7 @@ class Certs:
 
     @draws_one_id
     def abort(self, *, reason: str = "", author: str = "") -> int:
-        """Abort the pending generation, and return its number.
+        """Abort the pending generation, and return its number. Nothing changes if the newest one is already aborted.
 
         Raises:
             Rejected: No generation is pending (code `not-under-way`), or its certificates have already been issued
@@ -214,6 +214,10 @@ class Certs:
         """
         pending = read(self._host).pending
         if pending is None:
+            generations = self._host.query(MACHINE, lambda tables, now: ClusterTables(tables).generations())
+            newest = max(generations, key=lambda generation: generation.number, default=None)
+            if newest is not None and newest.phase == "aborted":
+                return newest.number
             raise rejected("not-under-way", "no generation is in progress", remedy="nothing to do")
         why = f": {reason}" if reason else ""
         command = ["abort", pending.number, f"an administrator has asked for it{why}"]
@@ -234,9 +238,10 @@ class Certs:
         Raises:
             TryAgain: The generation was aborted (code `aborted`). The message has the reason.
             InProgress: It is not in force after `seconds`.
+            Unavailable: It has not begun after `seconds`.
         """
         end = time.monotonic() + seconds
-        while time.monotonic() < end:
+        while True:
             view, record = self._host.query(
                 MACHINE, lambda tables, now: (ClusterView.read(tables, now), ClusterTables(tables).generation(number))
             )
@@ -251,8 +256,10 @@ class Certs:
                         "start the missing member, remove it, or exclude it: raftcluster certs rotate --exclude NAME"
                     ),
                 )
+            if time.monotonic() >= end:
+                text = f"generation {number} is not in force after {seconds:g} s"
+                raise (Unavailable if record is None else InProgress)(text, remedy="raftcluster certs show")
             threading.Event().wait(POLL_INTERVAL)
-        raise InProgress(f"generation {number} is not in force after {seconds:g} s", remedy="raftcluster certs show")
 
     await_ = twin(wait)
 
@@ -310,6 +317,7 @@ class Certs:
         # A retried request: the host already has its certificate.
         if known is not None and pin in known.pins:
             return self._admission.bundle(joiner.node_id, known.generation, [pin]).message()
+        check_note(author, reason)
         if observer:
             Members(self._host, features=[roles.FEATURE]).enable_feature(roles.FEATURE)
         token = Token.new(view.active.root)

@@ -14,7 +14,7 @@ from uuid import UUID
 from raftcluster.codec import Value, plain_copy
 from raftcluster.config.api import Config
 from raftcluster.consensus.runtime import Runtime
-from raftcluster.errors import RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import InProgress, RaftclusterError, Rejected, Unavailable
 from raftcluster.events.audit import Audited, AuditTrail
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid, to_count
@@ -32,9 +32,10 @@ from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables
-from raftcluster.membership.api import Members, Tokens, administer
+from raftcluster.membership.api import Members, Tokens, administer, committed
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.temporary import try_again
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.node.auditor import Auditor
 from raftcluster.node.extensions import Extensions
@@ -371,23 +372,34 @@ class CoreNodeApi(Closing):
 
         Raises:
             Rejected: `node` is not a member or not a voter, or the cluster has only one voter.
-            Unavailable: There is no quorum, or leadership did not move within the deadline.
+            TryAgain: `node` is a learner, which has no vote yet.
+            Unavailable: There is no quorum, or the new leader is down.
+            InProgress: The request is committed, but leadership did not move within the deadline. It may still move.
             OutcomeUnknown: The request may have been committed, but leadership was not transferred.
         """
-        target = None if node is None else self.members.get(node).node_id
+        member = None if node is None else self.members.get(node)
+        target = None if member is None else member.node_id
         before = self._leader_view.leader()
         if target is not None and target == before:
             return target
         voters = self._runtime.call(lambda replica: replica.journal.voters())
+        if member is not None and member.role == "observer":
+            remedy = f"make it a voter first: raftcluster members role {member.name} voter"
+            raise Rejected(f"{node} is not a voter but an observer, and cannot lead", subject=str(node), remedy=remedy)
         if target is not None and target not in voters:
-            raise Rejected(f"{node} is not a voter", subject=str(node), remedy="wait until it has caught up")
+            text = f"{node} is not a voter at the moment"
+            raise try_again(Rejected.code, text, subject=str(node), remedy="wait until it has caught up")
         if len(voters) == 1:
             raise Rejected("there is no other voter", subject=self.name, remedy="add a member first")
         administer(self._runtime, ["transfer", target or ""], author, reason)
-        if leader := self._leader_view.transfer(before, target, deadline):
-            return leader
-        raise Unavailable(
-            "leadership did not move in time",
+        with committed("the request to transfer leadership"):
+            if leader := self._leader_view.transfer(before, target, deadline):
+                return leader
+            linked = self._runtime.call(lambda replica: {replica.me, *replica.guard.linked})
+        # A candidate that is up may still win the election that the last attempt started.
+        candidates = linked & (voters - {before} if target is None else {target})
+        raise (InProgress if candidates else Unavailable)(
+            "leadership did not move in time" + ("" if candidates else f": {node or 'every other voter'} is down"),
             subject=str(node or "cluster"),
             remedy="check `raftcluster status`, and try again",
         )

@@ -331,7 +331,10 @@ class Admission:
         check_key_accepted(_proven_member(view, member.node_id, proven), view.time)
         while time.monotonic() < end:
             try:
-                self._members().remove(member.node_id, wait_s=limits.JOIN_SECONDS, reason=reason, author=member.name)
+                found = self._members().remove(
+                    member.node_id, wait_s=limits.JOIN_SECONDS, reason=reason, author=member.name
+                )
+                _check_not_removed(found)  # An operator may have removed it since the check above.
                 return
             except OutcomeUnknown:  # The removal is safe to retry.
                 if member.node_id not in self._current_view().live():

@@ -28,31 +28,32 @@ import os
 import secrets
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, fields
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import FrameError, Rejected, StorageRefusal
+from raftcluster.errors import FrameError, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining.join_protocol import (
     JOIN_CONTEXT,
     NONCE_BYTES,
     REJOIN_CONTEXT,
     Bundle,
+    JoinInterrupted,
     field,
     key_proofs,
     proof_message,
     receive_bundle,
     request_chain,
 )
-from raftcluster.membership.joining.node_record import cluster_fields, has_mail, own_fields
+from raftcluster.membership.joining.node_record import JOINED_WITH, cluster_fields, has_mail, own_fields
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
 from raftcluster.membership.state.tables import check_address, check_name
@@ -173,12 +174,17 @@ def join(
         Rejected: The host at `address` does not belong to the token's cluster (code `fingerprint`), a member was
             missing (`aborted`), or the clocks differ (`clock`). See `admission`, `trust.generations` and
             `trust.manifest_chain` (`chain-*`) for the other codes.
-        Unavailable: The join failed temporarily, and a retry may succeed.
+        Unavailable: The join failed temporarily, and a retry may succeed. If the request had already been sent, the
+            error is also an `OutcomeUnknown`.
         LinkRefused: The member refused the connection.
         StorageRefusal: The directory is in use, or is not empty.
     """
     if len(reason.encode("utf-8", "surrogatepass")) > limits.NAME_BYTES:
         raise rejected("malformed", f"the reason is longer than {limits.NAME_BYTES} bytes", subject="reason")
+    arguments = [token.id, name, list(listen), list(advertise), product, firewall is not None, arbiter]
+    if joined := _earlier_result(Path(path), arguments):
+        progress(f"{name} has already joined with this token")
+        return joined
     with _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, token.id)
         # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
@@ -218,7 +224,7 @@ def join(
                 asked["features"] = feature_names
             if opening.get("trial") and stream.address:
                 asked["reached"] = stream.address
-            with address_trial.as_joiner(stream, listen, progress) as on_trial:
+            with address_trial.as_joiner(stream, listen, progress) as on_trial, _after_request():
                 if former is None:
                     stream.send(asked)
                     bundle = receive_bundle(stream, progress, on_trial)
@@ -228,11 +234,23 @@ def join(
                     proofs = key_proofs(former.keys, pack([REJOIN_CONTEXT, *claim, message]))
                     bundle = former.exchange(stream, {**asked, "former": [*claim, proofs]}, progress, on_trial)
             node = own_fields(name, listen, product, firewall, mail=has_mail(greeting))
+            node[JOINED_WITH] = arguments
             if arbiter:
                 node["arbiter"] = True
             joined = store_member(bundle, directory, keystore, node_id, node, partial(_from_token, token))
-            stream.send({"stored": True})
+            with suppress(Unavailable):  # The join is complete even if the member has gone.
+                stream.send({"stored": True})
     return joined
+
+
+@contextmanager
+def _after_request() -> Iterator[None]:
+    """Report a lost connection or a timeout as an unknown outcome, since the cluster may have admitted the host."""
+    try:
+        yield
+    except Unavailable as error:
+        remedy = "the cluster may have admitted this host; run the same command again to finish"
+        raise JoinInterrupted(error.message, subject=error.subject, remedy=remedy) from error
 
 
 def _dial(
@@ -309,6 +327,16 @@ def _from_token(token: Token, links: Sequence[ManifestLink]) -> list[ManifestLin
 
 
 # ---- the data directory of a joiner
+
+
+def _earlier_result(path: Path, arguments: list[Value]) -> Joined | None:
+    """Return the result of a completed join into `path` with the same `arguments`, if any. Its node may be running."""
+    node = read_object(path / "node.json") if is_dir(path) else None
+    if node is None or node.get(JOINED_WITH) != arguments or exists(path / "join.json"):
+        return None
+    trust = Keystore(DataDirectory.look(path), node["cluster_id"], node["node_id"]).trust()
+    names = sorted({node["name"], *(peer.name for peer in trust.peers.values())})
+    return Joined(node["node_id"], node["cluster_id"], node["cluster"], trust.presented, names)
 
 
 def _begin_directory(path: str | os.PathLike[str]) -> DataDirectory:

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import FrameError, OtherCluster, RaftclusterError, Unavailable
+from raftcluster.errors import FrameError, OtherCluster, OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import check_address, expect
@@ -266,6 +266,13 @@ def request_chain(
         if not isinstance(answer, dict) or not isinstance(answer.get("chain"), list):
             raise FrameError("the answer is not a chain of manifests", subject=stream.address)
         return [ManifestLink.check(values) for values in answer["chain"]]
+
+
+class JoinInterrupted(OutcomeUnknown, Unavailable):
+    """The request to join was sent, and may have been committed, but no bundle arrived.
+
+    It is also an `Unavailable`, which released versions raised in this case.
+    """
 
 
 def receive_bundle(

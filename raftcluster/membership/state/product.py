@@ -36,12 +36,17 @@ def end_renaming(tables: WritableClusterTables) -> None:
         tables.delete(FACTS, FORMER_PRODUCT)
 
 
+def check_product(product: str) -> None:
+    """Raise `Rejected` if `product` is malformed."""
+    if not _PRODUCT.fullmatch(product):
+        raise rejected("bad-product", f"{product[:80]!a} is no product: name/version, in ASCII", subject=product[:80])
+
+
 def _rename(tables: WritableClusterTables, time: int, product: str) -> Value:
     """Rename the cluster's product. Return the former product, or None if it already has that name."""
     facts = tables.facts()
     assert facts is not None, "only genesis comes without facts"
-    if not _PRODUCT.fullmatch(product):
-        raise rejected("bad-product", f"{product[:80]!a} is no product: name/version, in ASCII", subject=product[:80])
+    check_product(product)
     name = product_name(product)
     former = product_name(facts.product)
     if name == former:
