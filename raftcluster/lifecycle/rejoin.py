@@ -352,7 +352,7 @@ def _result(directory: DataDirectory, former_id: str) -> Rejoined:
 
 def _has_just_rejoined(directory: DataDirectory, node: Mapping[str, Any], invitation: Token) -> bool:
     """Return True if `node` was created by a rejoin with `invitation`, and has not run since."""
-    has_run = any(exists(directory.path / name) for name in ("machines.json", "receipts.json", "tables"))
+    has_run = exists(directory.path / "machines.json") or any(directory.path.glob("tables/*"))
     return _FORMER_ID in node and invitation.id in node.get(JOINED_WITH, ()) and not has_run
 
 

@@ -103,6 +103,5 @@ def test_the_renaming_and_the_removal_of_a_member():
         assert attempt("rename", members.rename, "mx2", "spare").node_id == renamed.node_id
         for _ in range(2):
             assert attempt("remove", members.remove, "spare").node_id == renamed.node_id
-        with pytest.raises(Rejected, match="is not a member"):
-            attempt("another", members.remove, "spare")
+        assert attempt("another", members.remove, "spare").role == "removed"
         cluster.stop(2)

@@ -1,0 +1,193 @@
+"""A membership command checks its arguments first, can be run again, and tells what became of its change."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster import InProgress, OutcomeUnknown, Rejected, TryAgain, Unavailable, errors
+from raftcluster.calls import protocol
+from raftcluster.membership.joining import join as joining
+from raftcluster.server.control_server import ControlServer
+from raftcluster.testing import Cluster
+from raftcluster.testing.cluster import REALM
+from tests.support.commands import run
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+SECONDS = 60
+
+
+@pytest.fixture
+def form() -> Iterator[Any]:
+    """Return a function that forms a cluster whose node mx0 takes commands."""
+    with ExitStack() as stack:
+
+        def formed(voters: int, observers: int = 0) -> Cluster:
+            cluster = stack.enter_context(Cluster(voters, observers=observers, mail=False, replay=False))
+            stack.enter_context(closing(ControlServer(cluster[0], cluster.path(0) / "control.sock"))).start()
+            return cluster
+
+        yield formed
+
+
+def output(directory: Path, line: str, status: int = 0, given: str = "") -> str:
+    done = run(directory, *line.split(), given=given)
+    assert done.returncode == status, f"{line}: {done.stderr}"
+    return done.stdout + done.stderr
+
+
+def join_line(cluster: Cluster, name: str) -> str:
+    port = cluster[0].members.get("mx0").port
+    return f"join 127.0.0.1:{port} --node {name} --listen 127.0.0.1:{free_ports(1)[0]} --realm {REALM}"
+
+
+def test_a_bad_argument_changes_nothing(form: Any) -> None:
+    cluster = form(2)
+    members = cluster[0].members
+    long = "x" * 2_000
+
+    def state() -> object:
+        return [each.name for each in members.list()], members.features(), cluster[0].tokens.list()
+
+    before = state()
+    for line in (
+        "members replace mx1 not_a_name!",
+        "members replace mx1 mx2 --ttl 31d",
+        "members replace mx1 mx0",
+        "members replace mx9 mx2",
+        "members remove mx9",
+        "members rename mx9 mx1",
+        "members rename-product /1",
+        "members add not_a_name! --observer",
+        "invite mx2 --observer --ttl 31d",
+        *(
+            f"{command} --reason {long}"
+            for command in ("invite mx2 --observer", "members rename mx1 mx2", "members role mx1 observer")
+        ),
+        f"members prefer mx1 --reason {long}",
+    ):
+        output(cluster.path(0), line, Rejected.exit_code)
+        assert state() == before, line
+
+
+def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Path) -> None:
+    cluster = form(1, observers=2)
+    here, members = cluster.path(0), cluster[0].members
+    assert "members role mx1 voter" in output(here, "transfer mx1", Rejected.exit_code)
+    for line in ("members rename mx1 web1", "members role mx2 observer", "members prefer mx0", "transfer mx0"):
+        assert output(here, line) == output(here, line)
+    assert output(here, "members list") == output(here, "members")
+
+    cluster.stop(2)
+    assert output(here, "members remove mx2").startswith("removed mx2")
+    assert output(here, "members remove mx2").startswith("mx2 has already been removed")
+    assert "mx2" in output(here, "members --removed list")
+
+    cluster.stop(1)
+    members.remove("web1")  # The first half of a replacement.
+    token = run(here, "members", "replace", "web1", "web2").stdout
+    join = join_line(cluster, "web2") + " --json"
+    first, again = (run(tmp_path / "web2", *join.split(), given=token) for _ in range(2))
+    assert (first.returncode, again.returncode) == (0, 0), first.stderr + again.stderr
+    assert json.loads(first.stdout) == json.loads(again.stdout)
+    assert members.get("web2").role == "observer"
+    done = run(here, "members", "replace", "web1", "web2")
+    assert (done.returncode, done.stdout) == (0, "") and "already been replaced" in done.stderr
+    output(here, "members replace web1 mx0", Rejected.exit_code)
+
+    # A new token is a new request, which the old directory does not fulfill.
+    token = run(here, "members", "replace", "web2", "web2").stdout
+    output(tmp_path / "web2", join, raftcluster.StorageRefusal.exit_code, token)
+    first, again = (run(tmp_path / "web2", "rejoin", "--invited", "--json", given=token) for _ in range(2))
+    assert (first.returncode, first.stdout) == (0, again.stdout), first.stderr + again.stderr
+
+
+def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
+    form: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = form(1)
+    token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
+    receive = vars(joining)["receive_bundle"]
+
+    def lose(*arguments: Any) -> None:
+        receive(*arguments)
+        raise Unavailable("the connection was closed")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(joining, "receive_bundle", lose)
+        output(tmp_path / "mx1", join, OutcomeUnknown.exit_code, token)
+    assert cluster[0].members.get("mx1").role == "learner"
+    output(tmp_path / "mx1", join, 0, token)
+
+    # The learner never starts, so it cannot get its vote.
+    output(cluster.path(0), "transfer mx1", TryAgain.exit_code)
+    with pytest.raises(InProgress):
+        cluster[0].members.set_role("mx1", "voter", deadline=0)
+
+
+def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
+    cluster = form(3)
+    here, node = cluster.path(0), cluster[0]
+    node.transfer("mx0", deadline=SECONDS)
+    eventually(lambda: node.certs.show().pending is None, SECONDS, "no generation is pending")
+    cluster.stop(2)
+    eventually(lambda: sum(row["linked"] for row in node.status()["members"] if row["name"] == "mx2") == 0, SECONDS)
+    assert "would-lose-quorum" in output(here, "members remove mx1 --json", TryAgain.exit_code)
+    with pytest.raises(Unavailable, match="mx2 is down") as caught:
+        node.transfer("mx2", deadline=0)
+    assert caught.type is Unavailable
+
+    number = node.certs.rotate()  # It waits for mx2.
+    assert "generation-under-way" in output(here, "certs rotate --no-wait --json", TryAgain.exit_code)
+    with pytest.raises(InProgress):
+        raftcluster.Client(here / "control.sock").certs.wait(number, seconds=0)
+    assert output(here, "certs rotate --abort") == output(here, "certs rotate --abort")
+
+    with pytest.raises(InProgress):
+        node.members.remove("mx2", wait_s=0)
+    output(here, "members remove mx2")
+
+    cluster.stop(1)
+    assert "no quorum" in output(here, "members remove mx2", TryAgain.exit_code)
+    cluster.start(1)
+
+
+@pytest.mark.parametrize(("kind", "base"), [(InProgress, Unavailable), (TryAgain, Rejected)])
+def test_an_older_client_gets_the_base_class(kind: type[errors.RaftclusterError], base: type) -> None:
+    described = protocol.describe(kind("text"))
+    assert type(protocol.revive(described)) is kind
+    del described["subclass"]
+    assert type(protocol.revive(described)) is base
+
+
+@pytest.mark.parametrize("command", ["join", "rejoin"])
+@pytest.mark.parametrize(
+    ("typed", "address"),
+    [
+        ("mx1", ("mx1", 9777)),
+        ("mx1:25", ("mx1", 25)),
+        ("2001:db8::1", ("2001:db8::1", 9777)),
+        ("[2001:db8::1:25]", ("2001:db8::1:25", 9777)),
+        ("[::1]:25", ("::1", 25)),
+        ("::1:25", ("::1", 25)),
+        ("9777", None),
+        ("mx1:", None),
+    ],
+)
+def test_the_port_to_join_at_is_optional(
+    command: str, typed: str, address: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object, address: object, **__: object) -> None:
+        raise Rejected(repr(address))
+
+    monkeypatch.setattr(raftcluster, command, refuse)
+    said = output(tmp_path, f"{command} {typed}", Rejected.exit_code if address else 2)
+    assert address is None or repr(address) in said
