@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -19,11 +21,13 @@ from raftcluster.cli.common import (
     Commands,
     author,
     control,
+    data_directory,
     invitation_options,
     json_option,
     reason_option,
 )
-from raftcluster.errors import Rejected
+from raftcluster.errors import NotRunning, RaftclusterError, Rejected
+from raftcluster.internal.arguments import plain_name
 
 observer_option = click.option(
     "--observer", is_flag=True, help="The host joins as an observer: it has all data, and never votes."
@@ -110,11 +114,28 @@ def remove(name: str, force: bool, reason: str) -> None:
     NAME may also be a node id. If the member is the leader, it transfers leadership first. The command fails if the
     other running members would have no quorum, or if the member is running and has the only copies of held messages.
     """
-    removed = control().members.remove(name, reason=reason, author=author(), force=force)
+    removed: Mapping[str, Any]
+    try:
+        removed = control().members.remove(name, reason=reason, author=author(), force=force)
+    except NotRunning:
+        if (own := _own_removal(name)) is None:
+            raise
+        removed = own
     name = removed["name"]
     done = f"{name} has already been removed" if removed["role"] == "removed" else f"removed {name}"
     hint = f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
     output.result(removed, f"{done}\n{hint}")
+
+
+def _own_removal(name: str) -> dict[str, str] | None:
+    """Return the record of this host's node if it is the member `name`, and has stopped because it was removed."""
+    from raftcluster.lifecycle import host_teardown
+
+    with suppress(RaftclusterError):
+        node = host_teardown.describe(data_directory())
+        if node is not None and node.knows_removal and node.name == plain_name(name):
+            return {"name": node.name, "role": "removed"}
+    return None
 
 
 @members.command()

@@ -149,7 +149,6 @@ def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
     assert "generation-under-way" in output(here, "certs rotate --no-wait --json", TryAgain.exit_code)
     with pytest.raises(InProgress):
         raftcluster.Client(here / "control.sock").certs.wait(number, seconds=0)
-    assert output(here, "certs rotate --abort") == output(here, "certs rotate --abort")
 
     with pytest.raises(InProgress):
         node.members.remove("mx2", wait_s=0)
@@ -158,6 +157,10 @@ def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
     cluster.stop(1)
     assert "no quorum" in output(here, "members remove mx2", TryAgain.exit_code)
     cluster.start(1)
+    cluster.start(2)
+    eventually(lambda: cluster[2].failure is not None, SECONDS, "mx2 learns of its removal")
+    assert "already been removed" in output(cluster.path(2), "members remove mx2")
+    output(cluster.path(2), "members remove mx1", raftcluster.NotRunning.exit_code)
 
 
 @pytest.mark.parametrize(("kind", "base"), [(InProgress, Unavailable), (TryAgain, Rejected)])

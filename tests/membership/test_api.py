@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from raftcluster.codec import unpack
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import Rejected, TryAgain, Unavailable
 from raftcluster.membership.api import Members, Tokens
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.changes.removal import Quorum
@@ -114,7 +114,8 @@ def test_certificates_of_the_generation_in_force(host: LocalHost) -> None:
     Certs(host).rotate()
     with pytest.raises(Rejected) as caught:
         Certs(host).rotate()
-    assert code(caught) == "generation-under-way"
+    assert code(caught) == "generation-under-way" and caught.type is TryAgain
+    assert Certs(host).abort() == Certs(host).abort() == 2
 
 
 def test_moving_and_removing(host: LocalHost) -> None:

@@ -61,7 +61,15 @@ from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.migration import targets
-from raftcluster.storage.directory import DataDirectory, damaged, open_file, read_object, refusals
+from raftcluster.storage.directory import (
+    TEARDOWN_MARKER,
+    DataDirectory,
+    damaged,
+    knows_removal,
+    open_file,
+    read_object,
+    refusals,
+)
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import (
     Token,
@@ -333,6 +341,8 @@ def _earlier_result(path: Path, arguments: list[Value]) -> Joined | None:
     """Return the result of a completed join into `path` with the same `arguments`, if any. Its node may be running."""
     node = read_object(path / "node.json") if is_dir(path) else None
     if node is None or node.get(JOINED_WITH) != arguments or exists(path / "join.json"):
+        return None
+    if knows_removal(path) or exists(path / TEARDOWN_MARKER):
         return None
     trust = Keystore(DataDirectory.look(path), node["cluster_id"], node["node_id"]).trust()
     names = sorted({node["name"], *(peer.name for peer in trust.peers.values())})
