@@ -15,6 +15,7 @@ from raftcluster import InProgress, OutcomeUnknown, Rejected, TryAgain, Unavaila
 from raftcluster.calls import protocol
 from raftcluster.membership.joining import join as joining
 from raftcluster.server.control_server import ControlServer
+from raftcluster.storage.directory import REMOVED
 from raftcluster.testing import Cluster
 from raftcluster.testing.cluster import REALM
 from tests.support.commands import run
@@ -108,6 +109,8 @@ def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Pat
     output(tmp_path / "web2", join, raftcluster.StorageRefusal.exit_code, token)
     first, again = (run(tmp_path / "web2", "rejoin", "--invited", "--json", given=token) for _ in range(2))
     assert (first.returncode, first.stdout) == (0, again.stdout), first.stderr + again.stderr
+    for number in (1, 2):  # Or the cluster's final check would wait for these nodes to learn of their removal.
+        (cluster.path(number) / REMOVED).touch()
 
 
 def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
@@ -154,11 +157,10 @@ def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
         node.members.remove("mx2", wait_s=0)
     output(here, "members remove mx2")
 
-    cluster.stop(1)
+    cluster.kill(1)
     assert "no quorum" in output(here, "members remove mx2", TryAgain.exit_code)
     cluster.start(1)
-    cluster.start(2)
-    eventually(lambda: cluster[2].failure is not None, SECONDS, "mx2 learns of its removal")
+    (cluster.path(2) / REMOVED).touch()  # As its node does when it learns of the removal.
     assert "already been removed" in output(cluster.path(2), "members remove mx2")
     output(cluster.path(2), "members remove mx1", raftcluster.NotRunning.exit_code)
 
