@@ -26,6 +26,8 @@ from raftcluster.cli.common import (
     read_token,
     reason_option,
 )
+from raftcluster.errors import RaftclusterError
+from raftcluster.internal import limits
 from raftcluster.internal.arguments import plain_name
 
 _PORT = 9777
@@ -85,6 +87,17 @@ def show_joined(joined: Any, app: str | None = None) -> None:
     output.change(asdict(joined), f"joined {joined.cluster}; {how_to_start(app)}")
 
 
+def _refuse_removed() -> None:
+    """Raise `Removed` if the node in the data directory was removed from its cluster, even while it was down."""
+    from raftcluster.lifecycle.stopped_host import refuse_removed  # Slow: imports parts of a node.
+
+    try:
+        has_leader = control(limits.CALL_SECONDS).status()["leader"] is not None
+    except RaftclusterError:
+        has_leader = False
+    refuse_removed(data_directory(), ask=not has_leader)
+
+
 def _reports_existing(name: str, cluster: str | None = None, mail: bool | None = None) -> bool:
     """If the data directory already contains the requested node, print "no change" and return True.
 
@@ -92,6 +105,7 @@ def _reports_existing(name: str, cluster: str | None = None, mail: bool | None =
     """
     is_named = click.get_current_context().get_parameter_source("node_name") != click.core.ParameterSource.DEFAULT
     if found := raftcluster.existing_node(data_directory(), name if is_named else None, cluster, mail=mail):
+        _refuse_removed()
         output.no_change(found, f"{data_directory()} has the node {found['node']} of cluster {found['cluster']}")
     return found is not None
 

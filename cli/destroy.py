@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -11,10 +11,11 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
-from raftcluster.errors import NotRunning, Rejected
+from raftcluster.errors import NotRunning, OutcomeUnknown, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
-from raftcluster.lifecycle import teardown_watch
+from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.lifecycle import host_teardown, teardown_watch
 
 
 @click.command(cls=Command)
@@ -58,43 +59,69 @@ def destroy(
         destroy_this_host(confirm, keep_software=keep_software, dry_run=dry_run, reason=reason)
         return
     if tombstone is not None:
-        event_id = _apply_tombstone(
+        if dry_run:
+            raise click.UsageError("--tombstone has no dry run; to see the steps, use --this-host --dry-run")
+        _apply_tombstone(
             read_limited(tombstone, limits.CARRIED_BYTES, "specify the tombstone file that `destroy` saved")
         )
-        _wait_for_removal()
-        output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")
-        return
-    if dry_run:
-        output.result(control().teardown.plan(keep_software=keep_software), _show_plan)
         return
     try:
+        if dry_run:
+            output.result(control().teardown.plan(keep_software=keep_software), _show_plan)
+        elif earlier := host_teardown.finish_destruction(data_directory(), confirm):
+            _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone))
+        else:
+            _destroy_cluster(confirm, every_node=every_node, keep_software=keep_software, reason=reason)
+    except NotRunning as error:
+        error.remedy = host_teardown.remedy_without_node(data_directory(), error.remedy)
+        raise
+
+
+def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bool, reason: str) -> None:
+    directory = data_directory()
+    if confirm is None:
+        control().teardown.progress()  # Fail before the prompt if no node is running.
+    name = confirmed(confirm)
+    try:
         event_id = control().destroy(
-            confirmed(confirm), every_node=every_node, keep_software=keep_software, reason=reason, author=author()
+            name, every_node=every_node, keep_software=keep_software, reason=reason, author=author()
         )
-    except Rejected as error:
+    except (Rejected, Unavailable, OutcomeUnknown) as error:
+        # Another `destroy` may have taken the node away in the meantime.
+        if earlier := host_teardown.finish_destruction(directory, name):
+            _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone))
+            return
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node; or remove the other members first"
+        elif error.code == Unavailable.code:
+            way_out = f"if the quorum is lost for good, run on each host: {this_host_command(directory)}"
+            error.remedy = "; ".join(filter(None, [error.remedy, way_out]))
         raise
-    last = teardown_watch.follow(control().teardown.progress, Path(control().path), data_directory(), _show_progress)
-    path = last.get("tombstone")
+    last = teardown_watch.follow(control().teardown.progress, Path(control().path), directory, _show_progress)
     _wait_for_removal()
+    _report("cluster destroyed", event_id, last.get("tombstone"), last.get("notes", ()))
+
+
+def _report(outcome: str, event_id: str, tombstone: str | None, notes: Sequence[str] = ()) -> None:
     missing = teardown_watch.unconfirmed_members(data_directory(), event_id)
-    lines = [f"cluster destroyed; recorded as event {event_id} on each node; the tombstone is in {path}"]
-    lines += map(output.text, last.get("notes", ()))
+    lines = [f"{outcome}; recorded as event {event_id} on each node; the tombstone is in {tombstone}"]
+    lines += map(output.text, notes)
     for name in missing:
         lines += [
             f"{name} has not confirmed. If it was down, it gets the tombstone when it returns; otherwise run there:",
-            "  raftcluster destroy --tombstone FILE",
+            "  raftcluster destroy --this-host",
         ]
-    output.result({"event_id": event_id, "missing": missing, "tombstone": path}, "\n".join(lines))
+    output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, "\n".join(lines))
 
 
-def _apply_tombstone(data: bytes) -> str:
+def _apply_tombstone(data: bytes) -> None:
     """Tear down this node using the tombstone in `data`. If the node is not running, work directly on its files."""
     try:
-        return str(control().bury(data))
+        event_id = str(control().bury(data))
     except NotRunning:
-        return raftcluster.bury(data_directory(), data)
+        event_id = host_teardown.applied_event(data_directory(), data) or raftcluster.bury(data_directory(), data)
+    _wait_for_removal()
+    output.result({"event_id": event_id}, f"node removed; recorded as event {event_id}")
 
 
 def _show_progress(report: Mapping[str, Any]) -> None:

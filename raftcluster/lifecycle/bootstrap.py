@@ -110,7 +110,8 @@ def init(
     if before is not None and Nft().node_tables(listen[1]):
         progress(
             f"warning: a node has used port {listen[1]} of this host before, and this is a new cluster. "
-            "To return to that node's cluster instead, empty the directory and join with the token of: "
+            "To return to that node's cluster instead, run raftcluster destroy --this-host --keep-software, "
+            "and join with the token of: "
             f"raftcluster members replace {node} {node} (with only two voters: raftcluster recover, then invite)"
         )
     return cluster_id

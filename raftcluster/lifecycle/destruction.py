@@ -57,7 +57,7 @@ _PLAN_REQUESTS: Final[Mapping[bool, dict[str, Value]]] = {
 """The message that requests a member's teardown plan, for each value of `keep_software`."""
 UNREACHED: Final = (
     "is down: when it returns it asks the other hosts for the tombstone and does all of this automatically; "
-    "or hand it the file: raftcluster destroy --tombstone FILE"
+    "or run there: raftcluster destroy --this-host"
 )
 QUORUM_SECONDS: Final = 5.0
 """How long a node must be without a quorum before it may be torn down alone. Covers an election, or a restart."""

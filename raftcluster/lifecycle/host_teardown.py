@@ -1,8 +1,9 @@
-"""Teardown of a single host from outside its node's process, for `raftcluster destroy --this-host`.
+"""Teardown of a single host from outside its node's process, for `raftcluster destroy`.
 
-The data directory is marked, and then `destruction.finish` removes it, as in the destruction of a cluster. A running
-node marks the directory itself (`ClusterDestruction.destroy_this_host`). No tombstone is written and no member is
-told, so the teardown cannot affect another host.
+`tear_down` is `--this-host`: the data directory is marked, and then `destruction.finish` removes it, as in the
+destruction of a cluster. A running node marks the directory itself (`ClusterDestruction.destroy_this_host`). No
+tombstone is written and no member is told, so no other host is affected. `finish_destruction` serves a repeated
+`destroy` of the whole cluster.
 
 The teardown may delete the installed software itself, so nothing is imported inside the functions.
 """
@@ -17,18 +18,19 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftcluster.calls.releases import NodeTooOld
-from raftcluster.errors import OutcomeUnknown, Removed, StorageFailed, StorageRefusal, Unavailable
+from raftcluster.errors import OutcomeUnknown, RaftclusterError, Removed, StorageFailed, StorageRefusal, Unavailable
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.system import volumes
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import Launcher, lock_holder
+from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
 from raftcluster.lifecycle import destruction, teardown_watch
 from raftcluster.lifecycle.backup.offline import REJOIN
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.stopped_host import existing_marks
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.teardown import cleanup
+from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage.directory import (
     DataDirectory,
     archive,
@@ -63,7 +65,7 @@ def describe(path: Path) -> LocalNode | None:
         node["name"],
         node["cluster"],
         has_identity=bool(node["node_id"]),
-        has_tables=os.path.exists(path / "tables" / "data.mdb"),
+        has_tables=_has_tables(path),
         has_mail=has_mail(node),
         knows_removal=knows_removal(path),
         is_teardown_begun=cleanup.is_marked(path),
@@ -96,14 +98,87 @@ def tear_down(
         StorageRefusal: A process that does not answer is using the directory. See also `find_node`.
         Refusal: The firewall table or a file cannot be removed. Fix that, and call again.
     """
-    was_running = lock_holder(path) is not None
     event_id = "" if cleanup.is_marked(path) else call_if_running(path, ask_node)
+    if event_id:
+        _finish(path, was_running=True)
+        return event_id
+    if marked := cleanup.find_marker(path):
+        _finish(path, was_running=lock_holder(path) is not None)
+        return marked.event_id
+    return _tear_down_stopped(path, confirm, keep_software, reason, author)
+
+
+def _finish(path: Path, *, was_running: bool) -> None:
+    """Finish the teardown of a marked directory."""
     _wait_until_stopped(path)
-    if was_running and (marked := cleanup.find_marker(path)):
+    if was_running:
         destruction.finish(path)  # The node does this too, but its process may die, and its errors go only to its log.
         teardown_watch.wait_until_removed(path)  # Its supervisor removes the software.
-        return marked.event_id
-    return _tear_down_stopped(path, confirm, keep_software, reason, author) or event_id
+    else:
+        destruction.finish_stopped(path)
+
+
+class PastDestruction(NamedTuple):
+    """A destruction of the whole cluster, as this host's archive records it."""
+
+    event_id: str
+    tombstone: Path
+
+
+def finish_destruction(path: Path, confirm: str | None) -> PastDestruction | None:
+    """If this host has the tombstone of its latest cluster, finish any teardown that is left, and return the record.
+
+    Returns None if there is no such tombstone, if `confirm` names another cluster, or if the node is still running.
+    """
+    data = _own_tombstone(path)
+    if data is None:
+        return None
+    statement = Tombstone.unpack(data).content()
+    if confirm not in (None, statement.cluster):
+        return None
+    if cleanup.is_marked(path):
+        _finish(path, was_running=lock_holder(path) is not None)
+    elif lock_holder(path):
+        return None
+    elif os.path.exists(path / "node.json"):  # The node crashed after it had archived the tombstone.
+        destruction.bury(path, data)
+    return PastDestruction(statement.event_id, Archive(archive(path)).tombstone(statement.cluster_id))
+
+
+def applied_event(path: Path, tombstone: bytes) -> str:
+    """Return the tombstone's event id if this host was already torn down for that event, or else ""."""
+    own = _own_tombstone(path)
+    if own is None or cleanup.is_marked(path) or os.path.exists(path / "node.json"):
+        return ""
+    event_id = Tombstone.unpack(own).content().event_id
+    return event_id if Tombstone.unpack(tombstone).content().event_id == event_id else ""
+
+
+def _own_tombstone(path: Path) -> bytes | None:
+    """Return the archived tombstone of the node's cluster or, without a node, that of the host's latest cluster."""
+    with suppress(RaftclusterError, OSError):  # The caller's next step reports what is wrong with the directory.
+        kept = Archive(archive(path))
+        node = find_node(path)
+        if node is not None and (node["node_id"] or _has_tables(path)):
+            return kept.find(node["cluster_id"])
+        return kept.find(kept.latest_cluster())
+    return None
+
+
+def remedy_without_node(path: Path, usual: str) -> str:
+    """Return the remedy for a `destroy` that no node answered. `usual` is the remedy for any such command."""
+    with suppress(RaftclusterError):
+        if knows_removal(path):
+            return f"this host was removed from its cluster; to delete its node, run {this_host_command(path)}"
+        if cleanup.is_marked(path):
+            return f"the teardown of this host was interrupted; to finish it, run {this_host_command(path)}"
+        if find_node(path) is not None:
+            return f"{usual}; to delete only this host's node, run {this_host_command(path)}"
+    return usual
+
+
+def _has_tables(path: Path) -> bool:
+    return os.path.exists(path / "tables" / "data.mdb")
 
 
 def is_software_left(path: Path) -> bool:
@@ -180,22 +255,19 @@ def _placeholder(marks: list[Mark]) -> dict[str, Any]:
 
 
 def _tear_down_stopped(path: Path, confirm: str, keep_software: bool, reason: str, author: str) -> str:
-    if marked := cleanup.find_marker(path):
-        event_id = marked.event_id
-    else:
-        node = find_node(path)
-        if node is None:
-            return ""
-        destruction.check_confirmed(node, confirm)
-        if not exists(path / "VERSION"):  # Only the mark is left. Any files in the directory are not the node's.
-            with refusals(path):
-                Mark.of_node(path, node).remove()
-            return ""
-        with DataDirectory.open(path) as directory:
-            _check_not_forming(directory)
-            node = find_node(path) or node  # Only now is it certain that no other command replaces the node.
-            with closing(Recorder(EventLog(directory.events), node)) as recorder:
-                event_id = destruction.mark_this_host(directory, node, recorder, confirm, keep_software, reason, author)
+    node = find_node(path)
+    if node is None:
+        return ""
+    destruction.check_confirmed(node, confirm)
+    if not exists(path / "VERSION"):  # Only the mark is left. Any files in the directory are not the node's.
+        with refusals(path):
+            Mark.of_node(path, node).remove()
+        return ""
+    with DataDirectory.open(path) as directory:
+        _check_not_forming(directory)
+        node = find_node(path) or node  # Only now is it certain that no other command replaces the node.
+        with closing(Recorder(EventLog(directory.events), node)) as recorder:
+            event_id = destruction.mark_this_host(directory, node, recorder, confirm, keep_software, reason, author)
     destruction.finish_stopped(path)
     return event_id
 

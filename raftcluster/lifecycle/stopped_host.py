@@ -28,8 +28,10 @@ from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, re
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.service_file import service_setting
+from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
-from raftcluster.membership.reporting.stored_situation import stored_launcher, stored_step
+from raftcluster.membership.reporting.stored_situation import is_removed_by_peers, stored_launcher, stored_step
+from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.storage import disk
 from raftcluster.storage.directory import DataDirectory, check_version, knows_removal
 from raftcluster.transport import sockets
@@ -56,6 +58,10 @@ def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
     if is_silent:
         return _hanging(path, error, launcher)
     try:
+        if is_marked(path):
+            finish = launcher.run(launcher.me, "destroy", "--this-host")
+            cause = f"the node in {path} was destroyed, but its teardown has not finished"
+            return simple_step("no-node", cause, finish)
         check_finished(path)
         if not exists(path / "node.json"):
             return _without_node(path, error, launcher)
@@ -88,6 +94,18 @@ def step_instead_of_start(
     if node["node_id"] in evidence.excluded:
         return stored_step(directory, node, MemberStanding.DAMAGED, ask=True, evidence=evidence)
     return None
+
+
+def refuse_removed(path: Path, *, ask: bool) -> None:
+    """Raise `Removed` if the node in `path` was removed. If `ask` is true, also dial the members to find that out."""
+    directory = DataDirectory.look(path)
+    node = directory.read_node()
+    is_removed = knows_removal(path)
+    if ask and not is_removed:
+        with suppress(RaftclusterError):  # A damaged node cannot ask; its start reports the damage.
+            is_removed = is_removed_by_peers(directory, node)
+    if is_removed:
+        raise removed_error(directory, node)
 
 
 def refuse_damaged(

@@ -12,20 +12,23 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
+from raftcluster.errors import InProgress, MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.events.log import read_events
 from raftcluster.internal.system.file_status import exists
-from raftcluster.internal.system.launcher import lock_holder, this_host_command
+from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.membership.teardown.cleanup import MARKER
+from raftcluster.membership.teardown.destruction import DESTROY_TIMEOUT, UNSIGNED_REMEDY
 from raftcluster.storage.directory import DESTROYED
 
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
 TEARDOWN_SECONDS: Final = 90.0
 """Timeout for the teardown, which takes a few seconds, or ten if a member is down."""
+ABSENT_SECONDS: Final = 5.0
+"""How long a node may be gone before its teardown counts as interrupted. systemd restarts it sooner."""
 STOP_SECONDS: Final = 15.0
-"""Timeout for a node to stop once it has learned of its removal, or has begun its teardown."""
+"""Timeout for a node to stop once it has learned of its removal."""
 SOFTWARE_SECONDS: Final = 20.0
 """Timeout for removing the installed software, which takes about a second."""
 
@@ -41,29 +44,40 @@ def follow(
     `on_change` is called with each report that differs from the previous one.
 
     Raises:
-        Unavailable: The node did not stop in time. The teardown continues.
+        InProgress: The tombstone lacks signatures, the node died, or it did not stop in time.
     """
     last: Report = {}
-    end = time.monotonic() + TEARDOWN_SECONDS
-    while time.monotonic() < end:
+    began = seen = time.monotonic()
+    while (waited := time.monotonic() - began) < TEARDOWN_SECONDS:
         try:
             report = read_progress()
-        except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege):
-            if not exists(socket):
+        except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege) as error:
+            # A node that is tearing itself down writes the marker before it stops.
+            if not exists(socket) and (exists(directory / MARKER) or not exists(directory / "node.json")):
                 return last
+            if not isinstance(error, NotRunning) or lock_holder(directory):
+                seen = time.monotonic()
+            elif time.monotonic() - seen > ABSENT_SECONDS:
+                remedy = f"{Launcher.find(directory).how_to('start')}, or run {this_host_command(directory)}"
+                raise _unfinished("this node stopped before its teardown", directory, remedy) from error
         else:
             if report != last:
                 on_change(report)
             last = report
+            seen = time.monotonic()
+            if waited >= DESTROY_TIMEOUT and len(report.get("signed", ())) < report.get("needed", 0):
+                raise _unfinished("too few voters have signed the tombstone", directory, UNSIGNED_REMEDY)
         threading.Event().wait(POLL_SECONDS)
-    raise Unavailable(
-        f"not finished after {TEARDOWN_SECONDS:.0f} s", subject=str(directory), remedy="it continues; see status"
-    )
+    raise _unfinished(f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run raftcluster destroy again")
+
+
+def _unfinished(reason: str, directory: Path, remedy: str) -> InProgress:
+    return InProgress(f"the destruction is committed, but {reason}", subject=str(directory), remedy=remedy)
 
 
 def wait_until_unlocked(directory: Path) -> None:
-    """Wait for a node that is stopping to unlock its directory. Return after `STOP_SECONDS` in any case."""
-    end = time.monotonic() + STOP_SECONDS
+    """Wait for a node that is stopping to unlock its directory. On timeout, just return."""
+    end = time.monotonic() + (TEARDOWN_SECONDS if exists(directory / MARKER) else STOP_SECONDS)
     while lock_holder(directory) and time.monotonic() < end:
         threading.Event().wait(POLL_SECONDS)
 

@@ -130,3 +130,30 @@ def test_destroyed_with_a_node_down_that_returns(hosts: Hosts, prepared: dict[in
     nodes[3].join(nodes[1])
     nodes[3].serve()
     eventually(lambda: len(nodes[1].asked("status")["voters"]) == 2, 60)
+
+
+def test_a_host_that_missed_its_removal_is_cleared_with_its_firewall_table(
+    hosts: Hosts, prepared: dict[int, RaftNode]
+) -> None:
+    """An observer keeps this cheap: it can be removed while it is down, without a third host."""
+    member, leaver = prepared[1], prepared[2]
+    before = ruleset(hosts, 2)
+    member.init()
+    member.serve()
+    token = member.said("invite", leaver.name, "--observer", "--address", hosts.address(2))
+    leaver.said("join", member.address, "--node", leaver.name, "--listen", leaver.address, stdin=token)
+    leaver.serve()
+    leaver.kill()
+    assert "raftcluster destroy --this-host" in member.said("members", "remove", leaver.name)
+    eventually(lambda: hosts.address(2) not in hosts.run(1, "nft", "list", "ruleset").stdout, what="it is shut out")
+
+    leaver.launch()
+    eventually(lambda: leaver.command("status").returncode == 0, what="it runs, unaware of its removal")
+    assert "raftcluster_" in tables(hosts, 2)
+    assert leaver.asked("destroy", "--this-host", "--confirm", "e2e")["changed"]
+    eventually(lambda: not leaver.running, what="its process ends")
+    leaver.forget()
+    assert not leaver.directory.exists()
+    assert ruleset(hosts, 2) == before
+    member.said("config", "set", "still", "working")
+    leaver.init()

@@ -194,7 +194,7 @@ def test_no_member_is_left_at_the_old_addresses_and_the_node_names_the_remedy(
     raftcluster.init(three.path(0), cluster="new", node="mx0", listen=where)
     with Node.open(three.path(0), ready_seconds=SECONDS), Node.open(away, ready_seconds=0) as back:
         said = eventually(lambda: back.status()["alarms"].get("alone", ""), SECONDS, "an alarm")
-        assert "raftcluster destroy --tombstone FILE" in said
+        assert "raftcluster destroy --this-host" in said
         assert (away / "node.json").exists()
         assert back.bury(tombstone(three, 0, cluster_id)) == event_id
         eventually(lambda: not away.exists(), SECONDS, "it is torn down")

@@ -18,7 +18,7 @@ if [ "${1-}" = destroyed ]; then
     done
 fi
 if [ -e @DIRECTORY@/node.json ]; then
-    echo "a node is in @DIRECTORY@: destroy the cluster or remove the member, then delete that directory" >&2
+    echo "a node is in @DIRECTORY@: destroy the cluster, or remove the member and run raftcluster destroy --this-host" >&2
     exit 4
 fi
 if [ ! -f @PREFIX@/before ]; then

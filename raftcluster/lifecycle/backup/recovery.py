@@ -39,6 +39,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
 from raftcluster.lifecycle.examination import Part, examine
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -54,7 +55,7 @@ from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.records import ClusterFacts, Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
-from raftcluster.membership.trust.manifests import majority
+from raftcluster.membership.trust.manifests import is_endorsed, majority
 from raftcluster.membership.trust.recovery_statement import (
     FORMER_KEYS,
     GIVEN_UP,
@@ -285,7 +286,7 @@ def recover(
     Raises:
         Rejected: `confirm` is not the cluster's name (code `not-confirmed`), a majority or a recovered member answers
             (`quorum-alive`), this node is the only voter and can start (`quorum-not-lost`), it was removed (`removed`),
-            it has no state (`nothing-to-recover`), the cluster is being destroyed (`destroyed`), or a member that
+            it has no state (`nothing-to-recover`), its tombstone is signed (`destroyed`), or a member that
             answers has later changes (`only-there`).
         StorageRefusal, StorageFailed, DataVersion: The data cannot be used, as for `backup.preview`.
         StorageFull: There is not enough disk space for the new state.
@@ -348,8 +349,10 @@ def _decide(
     if (stored := _stored_decision(directory.path / RECOVER)) is not None:
         return stored
     check_finished(directory.path)
-    if view.destruction is not None:
-        raise rejected("destroyed", f"cluster {facts.name} is being destroyed", subject=facts.name)
+    # A destruction without enough signatures has deleted nothing, and may never finish.
+    if view.destruction is not None and is_endorsed(view.chain_voters(), view.destruction.signatures):
+        remedy = f"start the node to let it finish, or run {this_host_command(directory.path)}"
+        raise rejected("destroyed", f"cluster {facts.name} is being destroyed", subject=facts.name, remedy=remedy)
     if me not in view.live():
         raise rejected(
             "removed",
@@ -358,7 +361,8 @@ def _decide(
             remedy="recover a member, or restore a backup",
         )
     # A voter that is damaged, or was excluded after a rollback, cannot start, and has no other voter to rejoin.
-    if _needed_voters(view, state) == {me} and step_instead_of_start(directory, node, state.examination) is None:
+    is_self_sufficient = _needed_voters(view, state) == {me} and is_endorsed(view.chain_voters(), [me])
+    if is_self_sufficient and step_instead_of_start(directory, node, state.examination) is None:
         raise rejected(
             "quorum-not-lost", f"{name} is the only voter: it needs no other member", subject=name, remedy="start it"
         )
@@ -367,7 +371,7 @@ def _decide(
         _check_quorum_lost(directory, facts, state, node, answering)
         if later := _later_changes(answering):
             check_nothing_lost(later, f"stop {later[0].member} and run raftcluster recover there instead")
-    is_second_cluster = bool(answering) and _is_majority(answering.keys() | {me}, _needed_voters(view, state))
+    is_second_cluster = _is_cluster_alive(view, state, me, answering)
     others = [each for each in view.live().values() if each.node_id != me]
     decision = {
         "cluster_id": str(uuid.uuid4()),
@@ -471,6 +475,18 @@ def _is_majority(members: Collection[str], voters: set[str]) -> bool:
     return len(voters.intersection(members)) >= majority(len(voters))
 
 
+def _is_cluster_alive(view: ClusterView, state: StoppedNode, me: str, answering: _Answers) -> bool:
+    """Return True if the answering members have a quorum, or would be a complete cluster together with this node.
+
+    A quorum that depends on this node does not count if it is too small to endorse: such a cluster can never again
+    change its members or renew its certificates.
+    """
+    voters = _needed_voters(view, state)
+    with_me = answering.keys() | {me}
+    is_complete = _is_majority(with_me, voters) and is_endorsed(view.chain_voters(), with_me)
+    return bool(answering) and (is_complete or _is_majority(answering, voters))
+
+
 def _check_quorum_lost(
     directory: DataDirectory, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any], answering: _Answers
 ) -> None:
@@ -478,7 +494,7 @@ def _check_quorum_lost(
     view = state.view()
     voters = _needed_voters(view, state)
     alive = answering.keys() & voters
-    if alive and _is_majority(alive | {node["node_id"]}, voters):
+    if alive and _is_cluster_alive(view, state, node["node_id"], answering):
         step = step_instead_of_start(directory, node, state.examination)
         instead = "start this node instead" if step is None else f"instead, {step.to_remedy()}"
         names = ", ".join(sorted(view.members[each].name for each in alive))

@@ -212,7 +212,8 @@ def _describe_age(age_ms: int) -> str:
         )
     return (
         f"warning: the backup's cluster time is {describe_days(age_ms)} ahead of this host's clock; "
-        "if the clock is right, empty the directory and restore again with --today YYYY-MM-DD"
+        "if the clock is right, run raftcluster destroy --this-host --keep-software, "
+        "and restore again with --today YYYY-MM-DD"
     )
 
 
@@ -224,7 +225,8 @@ def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
     name = plain_name(platform.node())
     progress(
         f"warning: this host, {name}, is not one of the backup's members ({', '.join(summary.members)}); "
-        "if it replaces one of them, empty the directory and restore again with --node NAME"
+        "if it replaces one of them, run raftcluster destroy --this-host --keep-software, "
+        "and restore again with --node NAME"
     )
     return name
 

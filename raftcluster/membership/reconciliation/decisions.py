@@ -95,7 +95,7 @@ ISOLATED_ALARM_DELAY: Final = 15.0
 """Seconds of isolation after which a node raises an alarm."""
 ISOLATED_ALARM: Final = (
     "this node is linked with less than a majority of the members. "
-    "If they have destroyed the cluster, bring their tombstone here with raftcluster destroy --tombstone FILE"
+    "If they have removed it or destroyed the cluster, delete it with raftcluster destroy --this-host"
 )
 OTHER_PRODUCT_ALARM: Final = (
     "the product of this cluster is {!a}, but this node runs {!a}. If the product was renamed: "

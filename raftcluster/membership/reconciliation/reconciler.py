@@ -628,9 +628,14 @@ def mark_removed(directory: DataDirectory) -> None:
 def check_not_removed(directory: DataDirectory, node: dict[str, Any]) -> None:
     """Raise `Removed` if the directory is marked as that of a removed node. `node` is the content of node.json."""
     if knows_removal(directory.path):
-        raise Removed(
-            f"{node['name']} was removed from cluster {node['cluster']}",
-            subject=str(node["name"]),
-            remedy=f"to delete this node, run {this_host_command(directory.path)}; "
-            f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
-        )
+        raise removed_error(directory, node)
+
+
+def removed_error(directory: DataDirectory, node: dict[str, Any]) -> Removed:
+    """Return the error for a removed node, with the commands that delete it and that make it a member again."""
+    return Removed(
+        f"{node['name']} was removed from cluster {node['cluster']}",
+        subject=str(node["name"]),
+        remedy=f"to delete this node, run {this_host_command(directory.path)}; "
+        f"to be a member again, {stored_step(directory, node, MemberStanding.REMOVED).to_remedy()}",
+    )

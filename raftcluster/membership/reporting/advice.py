@@ -178,7 +178,10 @@ def step_for(situation: Situation, name: str) -> Step:
             return _follow_recovery(situation, name)
         case MemberStanding.ORIGINAL:
             return _yield_to_original(situation, name)
-        case MemberStanding.REMOVED | MemberStanding.MOVED:
+        case MemberStanding.REMOVED:
+            step = _ask_a_member(situation)
+            return replace(step, alternatives=[*step.alternatives, _retire(situation)])
+        case MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
             repair = HostCommand(name, "repair", "free space on the node's disk, or check dmesg to see why it hangs")
@@ -278,6 +281,13 @@ def _stop_retired(situation: Situation, name: str) -> Step:
     """Return the step that stops a decommissioned host whose node still runs, e.g. because its removal was lost."""
     cause = f"{name} is out of service, but its node still runs and counts as a member"
     return simple_step("member-retired", cause, situation.launcher.stop(name))
+
+
+def _retire(situation: Situation) -> Alternative:
+    """Return the alternative that deletes this host's node after its removal."""
+    me = situation.me
+    destroy = situation.launcher.run(me, "destroy", "--this-host")
+    return Alternative([destroy], [Condition("retired", me)], _only_on(situation, me))
 
 
 def _silent_non_observers(situation: Situation) -> list[str]:

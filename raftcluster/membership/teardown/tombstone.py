@@ -228,6 +228,11 @@ class Archive:
         data, statement = stored
         return data if statement.cluster_id == cluster_id else None
 
+    def latest_cluster(self) -> str:
+        """Return the id of the cluster whose node was torn down last, or "" if there is none. Raises `OSError`."""
+        logs = sorted(self.folder.glob(f"*.{EVENTS}"), key=lambda file: file.stat().st_mtime_ns)
+        return logs[-1].name.removesuffix(f".{EVENTS}") if logs else ""
+
     def statements(self, younger_than_s: float) -> Iterator[DestructionStatement]:
         """Yield the statements of all tombstones stored within the last `younger_than_s` seconds."""
         oldest = time.time() - younger_than_s

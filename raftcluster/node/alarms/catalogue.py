@@ -136,8 +136,8 @@ _MEMBERS_AND_QUORUM: Final = (
             """,
         remedy="""
             Take [the next step](../cluster/troubleshooting.md#the-next-step) that `status` shows on this host. If the
-            cluster was destroyed while the host was down, [bring it the
-            tombstone](../cluster/members.md#a-member-was-down-during-the-destruction) instead.
+            host was removed or the cluster was destroyed while the host was down, [delete its
+            node](../cluster/members.md#clear-a-host) instead.
             """,
         ends="when the node reaches a leader and a majority",
     ),
@@ -260,7 +260,11 @@ _MEMBERS_AND_QUORUM: Final = (
             `raftcluster destroy` was run, but the destruction cannot finish until a majority of the voters has
             confirmed it.
             """,
-        remedy="Start the members that are down.",
+        remedy="""
+            Start the members that are down. If they are gone for good, stop the node on each remaining host, and
+            [delete it](../cluster/members.md#clear-a-host). To keep the data after all, stop the nodes and
+            [recover](../cluster/repair.md#recover-from-a-lost-majority).
+            """,
         ends="when the cluster is destroyed",
     ),
 )

@@ -1,0 +1,255 @@
+"""`destroy --this-host` clears one host and no other, and a repeated `destroy` finishes or says that it is done."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import raftcluster
+from raftcluster import Service
+from raftcluster.errors import Removed
+from raftcluster.internal import failpoints
+from raftcluster.lifecycle import destruction, host_teardown, teardown_watch
+from raftcluster.lifecycle.forming.mark import Mark
+from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
+from raftcluster.storage.directory import DataDirectory, archive
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+
+CLEAR = ("destroy", "--this-host", "--confirm", "test")
+
+
+def succeeds(path: Path, *arguments: str, given: str = "") -> Any:
+    done = run(path, *arguments, "--json", given=given)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout.splitlines()[-1])
+
+
+def init(path: Path) -> None:
+    raftcluster.init(path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
+
+
+def assert_clear(path: Path) -> None:
+    assert not path.exists()
+    assert not list(archive(path).glob("*.tombstone"))
+    again = run(path, "destroy", "--this-host")
+    assert (again.returncode, "nothing to do" in again.stdout) == (0, True)
+
+
+@pytest.fixture
+def running() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack
+
+
+def serve(running: ExitStack, path: Path) -> Service:
+    return running.enter_context(Service(path, policy=None, ready_seconds=0, give_up_vote=False))
+
+
+@pytest.fixture
+def no_wait_for_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(destruction, "QUORUM_SECONDS", 0.2)
+    monkeypatch.setattr("raftcluster.server.service.READY_SECONDS", 0.0)
+
+
+@pytest.mark.usefixtures("no_wait_for_quorum")
+def test_each_kind_of_host_is_cleared_and_the_cluster_is_not(tmp_path: Path, running: ExitStack) -> None:
+    with Cluster(tmp_path / "hosts", 3) as cluster:
+        first, second, third = map(cluster.path, range(3))
+        join = ("join", f"127.0.0.1:{cluster.ports[0]}", "--node", "mx2", "--listen", f"127.0.0.1:{cluster.ports[2]}")
+        cluster.stop(1)
+        service = serve(running, second)
+        eventually(lambda: len(service.node.status()["members"]) == 3 and service.node.status()["leader"], SECONDS)
+
+        # A working member is refused, before the prompt.
+        for arguments in (CLEAR, CLEAR[:2], (*CLEAR[:2], "--dry-run")):
+            refused = run(second, *arguments)
+            assert (refused.returncode, "raftcluster members remove mx1" in refused.stderr) == (4, True)
+
+        # A host is removed while it is down. It does not count as joined, and stops once it reaches a member.
+        cluster.stop(2)
+        assert not succeeds(third, *join, "--if-needed")["changed"]
+        eventually(lambda: run(second, "members", "remove", "mx2").returncode == 0, SECONDS)
+        assert run(third, *join, "--if-needed").returncode == Removed.exit_code
+        with pytest.raises(Removed), Service(third, policy=None, ready_seconds=0) as returned:
+            returned.wait(SECONDS)
+
+        token = run(second, "invite", "mx2").stdout
+        init_again = ("init", "--name", "test", *join[2:])
+        for arguments in (join, (*join, "--if-needed"), init_again, ("status",), ("destroy", "--confirm", "test")):
+            refused = run(third, *arguments, given=token)
+            assert refused.returncode != 0
+            assert f"raftcluster -C {third} destroy --this-host" in refused.stdout + refused.stderr, arguments
+        with pytest.raises(Removed, match="destroy --this-host"):
+            raftcluster.Node.open(third)
+        assert succeeds(third, "destroy", "--this-host", given="test\n")["changed"]
+        assert_clear(third)
+        eventually(lambda: run(third, *join, given=token).returncode == 0, SECONDS, "it joins again")
+
+        # A stopped member is cleared, and the others go on.
+        succeeds(third, *CLEAR)
+        assert_clear(third)
+        succeeds(second, "config", "set", "still", "working")
+
+        # A running node without a quorum is cleared, and the remaining host keeps its data.
+        cluster.stop(0)
+        eventually(lambda: not any(row["linked"] for row in service.node.status()["members"] if row["name"] == "mx0"))
+        assert run(second, "destroy", "--this-host", "--confirm", "other").returncode == 4
+        event_id = succeeds(second, *CLEAR, "--reason", "retired")["event_id"]
+        assert service.wait(SECONDS)
+        assert_clear(second)
+        (event,) = [each for each in raftcluster.read_events(second) if each["event"] == "node-destroyed"]
+        assert (event["fields"]["event_id"], event["fields"]["reason"]) == (event_id, "retired")
+        raftcluster.backup.recover(first, confirm="test")
+
+
+def test_a_dry_run_names_held_mail_and_changes_nothing(tmp_path: Path) -> None:
+    path = tmp_path / "mx0"
+    init(path)
+    for folder, count in (("quarantine", 2), ("quarantine-former", 1)):
+        (path / folder).mkdir()
+        for number in range(count):
+            (path / folder / f"{number:032x}").write_text("Subject: held\n")
+            (path / folder / f"{number:032x}.envelope").touch()
+    before = sorted(tmp_path.rglob("*"))
+    plan = succeeds(path, "destroy", "--this-host", "--dry-run")
+    assert [loss.partition(")")[0] for loss in plan["losses"]] == [
+        "the held messages on this host (2",
+        "the held messages of a former cluster (1",
+    ]
+    declined = run(path, "destroy", "--this-host", given="no\n")
+    assert (declined.returncode, plan["losses"][0] in declined.stderr) == (4, True)
+    assert run(path, *CLEAR, "--every-node").returncode == 2
+    assert run(path, "destroy", "--tombstone", "-", "--dry-run").returncode == 2
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_directory_without_a_node_is_left_alone(tmp_path: Path) -> None:
+    (tmp_path / "letter").touch()
+    assert not succeeds(tmp_path, *CLEAR)["changed"]
+    (tmp_path / "VERSION").write_text("1.0\n")
+    assert run(tmp_path, *CLEAR).returncode == 8
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["VERSION", "letter"]
+
+
+@pytest.mark.parametrize("damage", ["node.json is cut off", "node.json is gone", "only the mark is left"])
+def test_the_remains_of_a_node_are_cleared_with_its_mark(tmp_path: Path, damage: str) -> None:
+    path = tmp_path / "mx0"
+    init(path)
+    mark = Mark(path, None)
+    mark.write()
+    if damage == "node.json is cut off":
+        (path / "node.json").write_text("{")
+    elif damage == "node.json is gone":
+        (path / "node.json").unlink()
+    else:
+        shutil.rmtree(path)
+    assert run(path, "destroy", "--this-host", "--confirm", "other").returncode == 4
+    assert succeeds(path, *CLEAR)["changed"]
+    assert_clear(path)
+    assert not mark.file.exists()
+
+
+def test_a_process_that_does_not_answer_keeps_its_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(teardown_watch, "STOP_SECONDS", 0.0)
+    path = tmp_path / "mx0"
+    init(path)
+    with DataDirectory.open(path):
+        refused = run(path, *CLEAR)
+    assert (refused.returncode, "stop the node" in refused.stderr) == (8, True)
+    assert (path / "node.json").exists()
+
+
+def test_an_interrupted_teardown_is_finished_by_the_next_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    template = tmp_path / "template"
+    init(template)
+    steps_left = 0
+
+    def interrupt(name: str) -> None:
+        nonlocal steps_left
+        steps_left -= 1
+        if steps_left == 0:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(failpoints, "reach", interrupt)
+    for steps in range(1, 100):
+        path = tmp_path / str(steps) / "mx0"
+        shutil.copytree(template, path)
+        steps_left = steps
+        if run(path, *CLEAR).returncode == 0:
+            break
+        if (path / "DESTROYED").exists():
+            refused = run(path, "init", "--name", "new", "--listen", "127.0.0.1:1")
+            assert (refused.returncode, "destroy --this-host" in refused.stderr) == (8, True)
+            assert "destroy --this-host" in run(path, "status").stdout
+        succeeds(path, *CLEAR)
+        assert not list(path.glob("*"))
+    assert 10 < steps < 99
+
+
+def test_concurrent_runs_finish_one_teardown(tmp_path: Path) -> None:
+    path = tmp_path / "mx0"
+    init(path)
+    with DataDirectory.open(path) as directory:
+        destruction.cleanup.mark(directory, "event")
+    with ThreadPoolExecutor() as pool:
+        for each in [pool.submit(destruction.finish, path) for _ in range(4)]:
+            each.result()
+    assert host_teardown.describe(path) is None
+
+
+def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitStack) -> None:
+    path = tmp_path / "mx0"
+    init(path)
+    service = running.enter_context(Service(path, policy=None, ready_seconds=SECONDS))
+    assert "without --this-host" in run(path, *CLEAR).stderr
+    first = succeeds(path, "destroy", "--confirm", "test")
+    assert service.wait(SECONDS)
+    running.close()
+    again = succeeds(path, "destroy", "--confirm", "test")
+    assert again["event_id"] == first["event_id"]
+    assert "already destroyed" in run(path, "destroy").stdout
+    assert succeeds(path, "destroy", "--tombstone", again["tombstone"]) == {"event_id": first["event_id"]}
+    assert run(path, "destroy", "--confirm", "other").returncode == 7
+
+    # The tombstone says nothing about a later cluster of the same name.
+    init(path)
+    assert run(path, "destroy", "--confirm", "test").returncode == 7
+    succeeds(path, *CLEAR)
+    assert run(path, "destroy", "--confirm", "test").returncode == 7
+
+
+def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
+    tmp_path: Path, running: ExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def signer_is_gone(*_: object) -> None:
+        raise raftcluster.Unavailable("the test withholds the signature")
+
+    monkeypatch.setattr(teardown_watch, "DESTROY_TIMEOUT", 0.0)
+    with Cluster(tmp_path / "hosts", 2) as cluster:
+        path = cluster.path(0)
+        cluster.stop(0)
+        running.enter_context(Service(path, policy=None, ready_seconds=SECONDS, give_up_vote=False))
+        with monkeypatch.context() as patched:
+            patched.setattr(DestructionRecorder, "signing", signer_is_gone)
+            for is_repeated in (False, True):
+                if is_repeated:
+                    cluster.stop(1)
+                stuck = run(path, "destroy", "--confirm", "test", "--every-node")
+                assert (stuck.returncode, "destroy --this-host" in stuck.stderr) == (20, True), stuck.stderr
+            running.close()
+        raftcluster.backup.recover(path, confirm="test")
+        with raftcluster.Node.open(path, ready_seconds=SECONDS) as node:
+            node.config.set("is", "usable")
+        succeeds(cluster.path(1), *CLEAR)
+        assert_clear(cluster.path(1))
