@@ -6,7 +6,7 @@ import json
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,11 @@ from raftcluster import Service
 from raftcluster.errors import Removed
 from raftcluster.internal import failpoints
 from raftcluster.lifecycle import destruction, host_teardown, teardown_watch
+from raftcluster.lifecycle.backup import recovery
 from raftcluster.lifecycle.forming.mark import Mark
+from raftcluster.membership.changes import promotion
+from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.storage.directory import DataDirectory, archive
 from tests.support.clusters import SECONDS, Cluster
@@ -201,7 +205,7 @@ def test_concurrent_runs_finish_one_teardown(tmp_path: Path) -> None:
     path = tmp_path / "mx0"
     init(path)
     with DataDirectory.open(path) as directory:
-        destruction.cleanup.mark(directory, "event")
+        cleanup.mark(directory, "event")
     with ThreadPoolExecutor() as pool:
         for each in [pool.submit(destruction.finish, path) for _ in range(4)]:
             each.result()
@@ -253,3 +257,33 @@ def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
             node.config.set("is", "usable")
         succeeds(cluster.path(1), *CLEAR)
         assert_clear(cluster.path(1))
+
+
+def test_a_quorum_that_cannot_endorse_is_refused_by_destroy_and_can_be_recovered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(tmp_path / "hosts", 4) as cluster:
+        # The chain goes on naming four voters, as it does for a moment during every removal.
+        monkeypatch.setattr(decisions, "_is_time_to_renew", lambda view, local: False)
+        monkeypatch.setattr(promotion, "wanted_voters", lambda voters, members: voters)
+        node = cluster.nodes[0]
+        cluster.stop(3)
+        with suppress(raftcluster.InProgress):
+            eventually(lambda: node.status()["leader"] in {each.id for each in cluster.nodes.values()}, SECONDS)
+            node.members.remove("mx3", wait_s=0.1)
+        eventually(lambda: all(len(each.members.list()) == 3 for each in cluster.nodes.values()), SECONDS)
+        assert len(node.teardown.plan()) == 3
+
+        cluster.stop(2)
+        eventually(lambda: not any(row["linked"] for row in node.status()["members"] if row["name"] == "mx2"))
+        with pytest.raises(raftcluster.Rejected, match=r"down: mx2.*destroy --this-host"):
+            node.destroy("test", every_node=True)
+        assert node.teardown.progress() == {"event_id": None}
+        cluster.stop(0)
+        monkeypatch.setattr(recovery, "changes_only_on", lambda *_: None)  # mx1 may happen to have a later entry.
+        with (
+            raftcluster.Node.open(cluster.path(2), ready_seconds=0),
+            pytest.raises(raftcluster.Rejected, match="major"),
+        ):
+            raftcluster.backup.recover(cluster.path(0), confirm="test")
+        assert raftcluster.backup.recover(cluster.path(0), confirm="test").removed == ["mx1", "mx2"]

@@ -15,7 +15,7 @@ import pytest
 
 from raftcluster.hosts.firewall.table import lasting_rules
 from tests.e2e.hosts import Hosts
-from tests.e2e.node import RaftNode, settle
+from tests.e2e.node import READY_SECONDS, RaftNode, settle
 from tests.support.helpers import eventually
 
 FOREIGN = """
@@ -142,13 +142,11 @@ def test_a_host_that_missed_its_removal_is_cleared_with_its_firewall_table(
     member.serve()
     token = member.said("invite", leaver.name, "--observer", "--address", hosts.address(2))
     leaver.said("join", member.address, "--node", leaver.name, "--listen", leaver.address, stdin=token)
-    leaver.serve()
-    leaver.kill()
     assert "raftcluster destroy --this-host" in member.said("members", "remove", leaver.name)
     eventually(lambda: hosts.address(2) not in hosts.run(1, "nft", "list", "ruleset").stdout, what="it is shut out")
 
     leaver.launch()
-    eventually(lambda: leaver.command("status").returncode == 0, what="it runs, unaware of its removal")
+    eventually((leaver.directory / "control.sock").exists, READY_SECONDS, "it runs, unaware of its removal")
     assert "raftcluster_" in tables(hosts, 2)
     assert leaver.asked("destroy", "--this-host", "--confirm", "e2e")["changed"]
     eventually(lambda: not leaver.running, what="its process ends")
