@@ -61,6 +61,16 @@ def _show_invitation(invited: IssuedInvitationDict) -> None:
     output.echo(f"On {invited['name']} run:  {command}", err=True)
     output.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
     output.echo(invited["token"])
+    with suppress(RaftclusterError):  # The token is valid either way.
+        _warn_of_missing_voters()
+
+
+def _warn_of_missing_voters() -> None:
+    unlinked = {row["id"] for row in control().status()["members"] if not row["linked"]}
+    rows = control().members.list() if unlinked else []
+    voters = [row for row in rows if row["role"] == "voter" and not row["asleep_since"]]
+    if down := ", ".join(row["name"] for row in voters if row["node_id"] in unlinked):
+        output.echo(f"warning: no host can join while a voter is down; first start or remove {down}", err=True)
 
 
 @click.group(cls=Commands, invoke_without_command=True)

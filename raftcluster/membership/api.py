@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Literal
 
 from raftcluster.codec import Value
@@ -23,6 +24,7 @@ from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id, exempt_from_once, outside_once
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership.changes import roles
+from raftcluster.membership.changes.address_swap import record_address, recorded_address
 from raftcluster.membership.changes.data_loss import CountedFiles, check_nothing_lost, files_only_on
 from raftcluster.membership.changes.removal import (
     RENEWAL_TIMEOUT,
@@ -93,6 +95,7 @@ class Members:
         on_renaming: Callable[[str, str, str], None] = lambda old, new, author: None,
         recorded_files: Sequence[CountedFiles] = (),
         on_clock_confirmed: Callable[[str], None] = lambda today: None,
+        locate: Callable[[Member], Address] = recorded_address,
     ) -> None:
         """Connect the API to its node.
 
@@ -103,6 +106,7 @@ class Members:
             on_renaming: Copies what is stored under a member's old name to its new name.
             recorded_files: The kinds of files, such as held messages, that a removal must not lose.
             on_clock_confirmed: Implements `confirm_clock`.
+            locate: Returns where this node knows a member to be, even if the tables have another address.
         """
         self._host = host
         self._resolve = resolve
@@ -112,6 +116,7 @@ class Members:
         self._on_renaming = on_renaming
         self._recorded_files = recorded_files
         self._on_clock_confirmed = on_clock_confirmed
+        self._locate = locate
 
     def facts(self) -> ClusterFacts:
         """Return the cluster's id, name, product and trust realm.
@@ -179,17 +184,26 @@ class Members:
                     propose(self._host, ["report", me.node_id, me.product, sorted([*known, name])])
                 continue
             if time.monotonic() >= end:
-                feature = next(feature for feature in listed(view) if feature.name == name)
-                missing = ", ".join(feature.missing)
-                raise try_again(
-                    "feature-missing",
-                    f"the feature {name} is not supported by all members yet; missing: {missing}",
-                    subject=missing,
-                    remedy="upgrade them to this version and start them, then try again",
-                )
+                raise self._feature_missing(view, name)
             threading.Event().wait(POLL_INTERVAL)
 
     aenable_feature = twin(enable_feature)
+
+    def _feature_missing(self, view: ClusterView, name: str) -> Rejected:
+        """Return the error for a feature that some members have not reported, because they are down or too old."""
+        missing = next(feature.missing for feature in listed(view) if feature.name == name)
+        up = view.live() if self._quorum is None else self._quorum().up
+        down = sorted(row.name for row in view.live().values() if row.name in missing and row.node_id not in up)
+        text = f"the feature {name} is not supported by all members yet; missing: {', '.join(missing)}"
+        steps = []
+        if outdated := [member for member in missing if member not in down]:
+            steps.append(f"upgrade {', '.join(outdated)} to this version")
+        else:
+            text = f"every member must confirm the feature {name} before its first use; down: {', '.join(down)}"
+        if down:
+            steps.append(f"start {', '.join(down)}, or remove members that are gone for good")
+        remedy = "; ".join([*steps, "then try again"])
+        return try_again("feature-missing", text, subject=", ".join(missing), remedy=remedy)
 
     @draws_one_id
     def rename(self, old: str, new: str, *, reason: str = "", author: str = "") -> Member:
@@ -215,6 +229,7 @@ class Members:
             if read(self._host).named(name) is not None:
                 raise rejected("name-taken", f"{name} is already a member", subject=name, remedy="choose another name")
             self.enable_feature(RENAME_MEMBER)
+            self._revoke_spare_tokens(member, author, reason)
             self._on_renaming(member.name, name, author)
             administer(self._host, ["name", member.node_id, name], author, reason)
         return self.get(member.node_id)
@@ -559,9 +574,23 @@ class Members:
             remedy = f"keep {member.name} running, and try again when another member has fetched them"
             check_nothing_lost(files_only_on(member, self._recorded_files, wait_s), remedy)
             self._check_removal(member)  # A member may have stopped during the wait.
+        self._revoke_spare_tokens(member, author, reason)
         if member.node_id == self._host.id:
             self._renew_without_this_node(author, reason)
         administer(self._host, ["leaving", member.node_id], author, reason)
+
+    def _revoke_spare_tokens(self, member: Member, author: str, reason: str) -> None:
+        """Revoke the open tokens for a member's name, which would admit a host as soon as the name is free again."""
+        # One query reads both, so that a token for a successor, created after a concurrent removal, is left alone.
+        view, tokens = self._host.query(
+            MACHINE, lambda rows, now: (ClusterView.read(rows, now), ClusterTables(rows).invitations())
+        )
+        if view.named(member.name) is None:
+            return
+        for token in tokens:
+            if token.name == member.name and token.used_by is None and not token.revoked and token.expires > view.time:
+                with outside_once(), suppress(Rejected):
+                    administer(self._host, ["revoke", token.token_id], author, reason)
 
     def _renew_without_this_node(self, author: str, reason: str) -> None:
         """Start the generation that this node's removal needs, if any, since it cannot wait for one afterward."""
@@ -708,11 +737,12 @@ class Members:
         check_note(author, reason)
         member = self.get(name)
         self._on_moved(member.node_id, (host, port))
+        commit = partial(administer, self._host, author=author, reason=reason)
         end = time.monotonic() + wait_s
         is_sent = False
         while True:
             try:
-                administer(self._host, ["address", member.node_id, host, port], author, reason)
+                record_address(member.node_id, (host, port), partial(read, self._host), commit, self._locate)
                 return
             except Rejected:
                 self._on_moved(member.node_id, (member.host, member.port))

@@ -22,6 +22,7 @@ from raftcluster.membership.changes import address_change
 from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciliation.reconciler import Reconciler, check_not_removed, mark_removed
 from raftcluster.membership.reporting.advice import MemberStanding, Outsider
+from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.tombstone import Archive
@@ -89,12 +90,13 @@ class NodeMembership:
         self.members = Members(
             host,
             resolve,
-            voters.quorum,
+            voters.steady_quorum,
             self._on_moved,
             features,
             self._on_renaming,
             recorded_files,
             voters.confirm_clock,
+            self._locate,
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(
@@ -109,6 +111,7 @@ class NodeMembership:
             answer=self.destruction.answer,
             members=lambda: self.members,
             linked=lambda: voters.quorum().up,
+            is_down=voters.is_down,
             catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
         )
@@ -248,7 +251,13 @@ class NodeMembership:
         if plan is not None:
             stream.send(plan)
         else:
-            address_change.serve_announcement(self._replication.runtime, stream, request, self._on_moved)
+            address_change.serve_announcement(self._replication.runtime, stream, request, self._on_moved, self._locate)
+
+    def _locate(self, member: Member) -> Address:
+        """Return where a member is as far as this node knows, even if the cluster has not recorded that yet."""
+        if member.node_id == self._facts["node_id"] and self._storage.directory.read_node().get("announce"):
+            return self.own_address
+        return self.reconciler.address(member)
 
     def _on_moved(self, node_id: str, address: Address) -> None:
         self.reconciler.on_moved(node_id, address)

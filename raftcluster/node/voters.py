@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import threading
+import time
 from collections.abc import Collection
 from concurrent.futures import Future, wait
+from typing import Final
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.errors import Unavailable
+from raftcluster.internal import limits
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation.reconciler import VoterStatus
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.node import time_jump
 from raftcluster.transport.certificates import BACKDATED
+
+RELINK_SECONDS: Final = 2.0
+"""Time that a running member may need to restore a lost link."""
+POLL_INTERVAL: Final = 0.02
 
 
 class EngineVoters:
@@ -26,6 +34,29 @@ class EngineVoters:
     def quorum(self) -> Quorum:
         """Return the voters, and the members that are up as this node sees it."""
         return self._runtime.call(self._quorum)
+
+    def steady_quorum(self) -> Quorum:
+        """Like `quorum`, but first give members whose link has only just closed `RELINK_SECONDS` to restore it.
+
+        Every certificate generation replaces all links, so a running member may have none for a moment.
+        """
+        members = self._runtime.query("cluster", ClusterView.read).live()
+
+        def sample(replica: Replica) -> tuple[Quorum, bool]:
+            gaps = map(replica.unlinked_for, members)
+            return self._quorum(replica), all(gap is None or gap >= RELINK_SECONDS for gap in gaps)
+
+        end = time.monotonic() + RELINK_SECONDS
+        while True:
+            quorum, is_steady = self._runtime.call(sample)
+            if is_steady or time.monotonic() >= end:
+                return quorum
+            threading.Event().wait(POLL_INTERVAL)
+
+    def is_down(self, node_id: str) -> bool:
+        """Return True if this node has had no link to a member for longer than a restart takes."""
+        gap = self._runtime.call(lambda replica: replica.unlinked_for(node_id))
+        return gap is not None and gap >= limits.DOWN_SECONDS
 
     @staticmethod
     def _quorum(replica: Replica) -> Quorum:

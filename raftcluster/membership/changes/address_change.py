@@ -13,6 +13,7 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 
@@ -21,8 +22,10 @@ from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.arguments import is_address, to_address
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.membership.changes.address_swap import record_address
 from raftcluster.membership.joining.admission import peer_host
 from raftcluster.membership.state.audit_trail import attributed
+from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterView, check_address
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
@@ -152,7 +155,7 @@ class AddressAnnouncer(Background):
     def _announce(self, peers: list[str], address: list[Any]) -> None:
         """Propose the address. If that fails, ask each peer in turn to propose it on this node's behalf."""
         try:
-            _propose(self._host, self._host.id, address, self._host.name, self._host.name)
+            _propose(self._host, self._host.name, self._host.name, ["address", self._host.id, *address])
             return
         except Rejected as error:
             log.error("the new address was refused: %s", error)
@@ -170,10 +173,17 @@ class AddressAnnouncer(Background):
                 log.debug("%s has not recorded the new address: %s", peer, error)
 
 
-def serve_announcement(host: Host, stream: Stream, asked: Value, on_moved: Callable[[str, Address], None]) -> None:
+def serve_announcement(
+    host: Host,
+    stream: Stream,
+    asked: Value,
+    on_moved: Callable[[str, Address], None],
+    locate: Callable[[Member], Address],
+) -> None:
     """Record the address that an authenticated member announces in the message `asked`. Runs on a stream thread.
 
     `on_moved` is called before the address is proposed, because there may be no quorum without a link to that member.
+    `locate` is passed to `record_address`.
     """
     try:
         address = asked.get("address") if isinstance(asked, dict) else None
@@ -181,14 +191,15 @@ def serve_announcement(host: Host, stream: Stream, asked: Value, on_moved: Calla
             raise FrameError("the message has no valid address", subject=stream.address)
         check_address(*address)
         on_moved(stream.peer, (address[0], address[1]))
-        member = host.query("cluster", ClusterView.read).members.get(stream.peer)
-        _propose(host, stream.peer, address, member.name if member else stream.peer, peer_host(stream))
+        read = partial(host.query, "cluster", ClusterView.read)
+        member = read().members.get(stream.peer)
+        propose = partial(_propose, host, member.name if member else stream.peer, peer_host(stream))
+        record_address(stream.peer, _address(address), read, propose, locate)
         stream.send({"done": True})
     except RaftclusterError as error:
         log.info("the new address of %s was not recorded: %s", stream.label, error)
         stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
 
 
-def _propose(host: Host, node_id: str, address: list[Any], author: str, origin: str) -> None:
-    command = attributed(["address", node_id, *address], author, origin, REASON)
-    host.propose("cluster", command, deadline=PROPOSE_TIMEOUT)
+def _propose(host: Host, author: str, origin: str, command: Value) -> None:
+    host.propose("cluster", attributed(command, author, origin, REASON), deadline=PROPOSE_TIMEOUT)

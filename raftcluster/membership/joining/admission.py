@@ -30,6 +30,7 @@ from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining import join_protocol as protocol
 from raftcluster.membership.joining.join_protocol import Bundle
+from raftcluster.membership.joining.missing_voters import refusal_for_missing_voters
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import lacking
 from raftcluster.membership.state.records import Invitation, Member, differences, rejected
@@ -72,6 +73,7 @@ class Admission:
         answer: Callable[[Stream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
         linked: Callable[[], Collection[str]] | None = None,
+        is_down: Callable[[str], bool] = lambda node_id: False,
         catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[Stream, bytes, Value], None] | None = None,
     ) -> None:
@@ -80,9 +82,11 @@ class Admission:
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
         a tombstone, and `form(stream, nonce, question)` answers an empty host. `members()` returns the API used to
         remove a member that rejoins. `linked()` returns the members that are up, and `catching_up()` those among them
-        that are still receiving the cluster's data.
+        that are still receiving the cluster's data. `is_down(node_id)` is true for a member that has had no link for
+        longer than a restart takes.
         """
         self._linked = linked
+        self._is_down = is_down
         self._catching_up = catching_up
         self._form = form
         self._host = host
@@ -355,13 +359,19 @@ class Admission:
 
         A generation that `begin` starts would be aborted if a member did not respond. This one leaves out the learners
         that are down, which are readmitted when they start. If the joiner is a rejoining member, all members that are
-        down are left out, because they may have to rejoin as well.
+        down are left out, because they may have to rejoin as well. Any other joiner is refused while a voter is down
+        (see `missing_voters`).
         """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
         if token is None or token.used_by is not None or token.revoked or token.expires <= view.time:
             return
         is_rejoining = "former" in asked
+        # A pending generation may yet leave the voter out, and so does a removal.
+        if not is_rejoining and view.pending is None and not view.removing:
+            refusal = refusal_for_missing_voters(view, self._host.name, self._is_down)
+            if refusal is not None:
+                raise refusal
         absent = self._absent_learners(view)
         if not is_rejoining and not absent:
             return

@@ -371,6 +371,11 @@ class Reconciler(Background):
         # Tables older than this node's stored trust must not overwrite the peers that it learned from newer ones.
         if view.facts is None or view.revision < self._trust.revision or self._host.id not in view.live():
             return
+        # Forget outdated reports, or they would apply again if a member returned to its former address.
+        for node_id, (recorded_then, _) in self._moved.copy().items():
+            member = view.members.get(node_id)
+            if member is None or (member.host, member.port) != recorded_then:
+                self._moved.pop(node_id, None)
         wanted = {
             node_id: Peer(node_id, self.address(member), frozenset(member.pins), member.name)
             for node_id, member in peers(view, self._host.id).items()

@@ -1,0 +1,59 @@
+"""Members that take each other's addresses are all recorded at their new ones."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.membership.changes.address_swap import record_address, recorded_address
+from raftcluster.transport.ports import Address
+from tests.support.cluster_world import joined_by
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually
+
+
+@pytest.mark.parametrize("order", list(permutations(range(4))), ids=str)
+def test_every_permutation_of_addresses_is_recorded(order: tuple[int, ...]) -> None:
+    log = joined_by("n2", "n3", "n4")
+    members = list(log.view.live().values())
+    actual = {member.node_id: recorded_address(members[at]) for member, at in zip(members, order, strict=True)}
+    for node_id, address in actual.items():
+        record_address(node_id, address, lambda: log.view, lambda words: log.apply(*words), lambda m: actual[m.node_id])
+        assert {recorded_address(member) for member in log.view.live().values()} == set(actual.values())
+    assert {node_id: recorded_address(member) for node_id, member in log.view.live().items()} == actual
+
+
+def test_a_member_that_has_not_moved_keeps_its_address() -> None:
+    log = joined_by("n2")
+    before = log.view.members
+    taken = recorded_address(before["n2"])
+    with pytest.raises(Rejected) as caught:
+        record_address("n1", taken, lambda: log.view, lambda words: log.apply(*words), recorded_address)
+    assert caught.value.code == "address-taken" and "if mx2 has moved too" in caught.value.remedy
+    assert log.view.members == before
+
+
+@pytest.mark.usefixtures("real_nodes")
+@pytest.mark.parametrize("size", [2, 3])
+def test_two_members_swap_their_addresses(tmp_path: Path, size: int) -> None:
+    with Cluster(tmp_path, size) as cluster:
+        wanted = {0: cluster.nodes[1].mesh.address, 1: cluster.nodes[0].mesh.address}
+        for number, address in wanted.items():
+            cluster.stop(number)
+            raftcluster.readdress(cluster.path(number), listen=address)
+        for number in wanted:
+            cluster.start(number, ready_seconds=0)
+        if size == 2:  # Neither can reach the other, so the operator follows "If all addresses have changed".
+            with suppress(Unavailable, OutcomeUnknown):
+                cluster.nodes[0].members.move("mx1", *wanted[1], wait_s=0)
+            cluster.nodes[1].members.move("mx0", *wanted[0], wait_s=SECONDS)
+
+        def recorded() -> dict[int, Address]:
+            return {number: recorded_address(cluster.nodes[0].members.get(f"mx{number}")) for number in wanted}
+
+        eventually(lambda: recorded() == wanted and cluster.settled(), SECONDS, "the swap is recorded, and all link")

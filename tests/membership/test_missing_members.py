@@ -1,0 +1,82 @@
+"""Membership commands tell a member that is down from one that is outdated, or whose link is being replaced."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+import raftcluster
+from raftcluster.cli.main import main
+from raftcluster.consensus.replica import Replica
+from raftcluster.errors import Rejected, TryAgain
+from raftcluster.internal import limits
+from raftcluster.membership.api import FEATURE_TIMEOUT, Members
+from raftcluster.membership.state.member_commands import RENAME_MEMBER
+from raftcluster.node import voters
+from raftcluster.server.control_server import ControlServer
+from tests.support.clusters import SECONDS, Cluster
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+
+def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        node = cluster.nodes[cluster.leader()]
+        number = (cluster.leader() + 1) % 3
+        dead = f"mx{number}"
+        cluster.stop(number)
+        eventually(lambda: len(node.mesh.links()) == 1, SECONDS)
+        monkeypatch.setitem(Members.enable_feature.__kwdefaults__, "deadline", FEATURE_TIMEOUT)
+        with pytest.raises(TryAgain):
+            node.members.enable_feature(RENAME_MEMBER, deadline=0)
+        eventually(lambda: [dead] in [feature.missing for feature in node.members.features()], SECONDS)
+        with pytest.raises(TryAgain, match=f"before its first use; down: {dead}") as caught:
+            node.members.rename(node.name, "other")
+        assert caught.value.code == "feature-missing" and "upgrade" not in str(caught.value)
+
+        with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
+            server.start()
+            invited = CliRunner().invoke(main, ["-C", str(node.directory.path), "invite", "mx3"])
+        assert invited.exit_code == 0 and f"first start or remove {dead}" in invited.stderr
+        token, spare = invited.stdout.strip(), node.members.invite("mx3")
+        node.members.invite("mx4")
+        how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
+        generations = node.certs.show().generations
+        with monkeypatch.context() as patch:
+            patch.setattr(limits, "DOWN_SECONDS", voters.RELINK_SECONDS / 2)  # The refusals have taken longer.
+            with pytest.raises(Rejected, match=f"has no link to {dead}") as refused:
+                raftcluster.join(tmp_path / "new", token=token, **how)
+        assert refused.value.code == "aborted" and "members remove" in refused.value.remedy
+        assert node.certs.show().generations == generations, "no generation was started"
+
+        # The remedy works with the same token, and the second token for the name does not outlast the member.
+        node.members.remove(dead, wait_s=SECONDS)
+        raftcluster.join(tmp_path / "new", token=token, **how)
+        node.members.remove("mx3", wait_s=SECONDS)
+        assert {each.token_id for each in node.tokens.list() if each.revoked} == {spare.id}
+
+
+def test_a_removal_waits_for_a_link_that_has_just_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 2) as cluster, ThreadPoolExecutor(1) as pool:
+        node, gone = cluster.nodes[0], cluster.nodes[1]
+        monkeypatch.setattr(voters, "RELINK_SECONDS", SECONDS)
+        gaps: list[float | None] = []
+        unlinked_for = Replica.unlinked_for
+
+        def observed(replica: Replica, peer: str) -> float | None:
+            gaps.append(unlinked_for(replica, peer))
+            return gaps[-1]
+
+        monkeypatch.setattr(Replica, "unlinked_for", observed)
+        cluster.partition([0], [1])
+        eventually(lambda: not node.mesh.links(), SECONDS)
+        removal = pool.submit(node.members.remove, gone.name, wait_s=SECONDS)
+        eventually(lambda: any(gaps) or removal.done(), SECONDS)
+        cluster.heal()
+        assert removal.result().node_id == gone.id
