@@ -67,7 +67,7 @@ def listen(address: Address, option: str = "--listen") -> Socket:
     """Return a non-blocking socket that listens on `address`.
 
     Port 0 picks a free port, and the host "" means all addresses. Raises `AddressInUse` or `MissingPrivilege`. `option`
-    is the option that sets the address, for the error's remedy.
+    is the command-line flag to mention in the error's remedy.
     """
     where = text(address)
     try:

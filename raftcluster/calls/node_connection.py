@@ -64,7 +64,10 @@ class NodeConnection:
 
     @property
     def last_facts(self) -> dict[str, Value]:
-        """The node's last description of itself to any worker at this path. See `KnownNode.last_facts`."""
+        """The latest facts that any worker in this process has received from the node at this socket path.
+
+        See `KnownNode.last_facts`.
+        """
         return self._node.last_facts
 
     @property

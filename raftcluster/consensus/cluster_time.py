@@ -34,7 +34,10 @@ from raftcluster.internal.timing.time_jumps import BELIEVED_MS, unconfirmed_ms
 FRESH_MS = 5_000.0
 """How long a peer's wall clock reading counts toward the median."""
 CEILING_MS = float(limits.TIME_MS)
-"""Upper bound of cluster time. It keeps messages valid and stamps storable, whatever time a peer sends."""
+"""Upper bound on cluster time.
+
+It keeps a bogus time from a peer from producing an invalid message, or a timestamp too large to store.
+"""
 STEER_MS = 100.0
 """Minimum interval between a leader's adjustments to the rate of cluster time."""
 CORRECTION_MS = 5_000.0

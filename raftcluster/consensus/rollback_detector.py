@@ -306,7 +306,7 @@ class RollbackDetector:
     def _renew_receipt(self) -> None:
         """Advance this node's receipt to the last index that is both committed and durable here.
 
-        Only the indexes for admitted peers among the `_witnesses` advance.
+        A receipt holds one index per peer. Only those of admitted `_witnesses` are updated.
         """
         replica = self._replica
         index = min(replica.engine.commit_index, replica.journal.durable_index)

@@ -296,9 +296,10 @@ def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: 
 
 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:
-    """Return the most informative of the members' errors.
+    """Return the error to report for a failed rejoin.
 
-    One member may be cut off or run an older version, while another can speak for the cluster.
+    If any member refused, use the most informative refusal: `no-quorum` and `older-version` rank last, since they may
+    apply only to that member. Otherwise, combine all the errors into one.
     """
     refusals = [each for each in errors if isinstance(each, Rejected)]
     if not refusals:

@@ -104,7 +104,7 @@ class Hierarchy:
     cluster_id: str
     generation: int
     root_hash: str
-    """SHA-256 of the root certificate, hexadecimal. It forms the last part of a token."""
+    """Hex SHA-256 of the root certificate. A join token ends with the same hash, encoded as base64url."""
     root: bytes
     certificates: list[Certificate]
     pending: Generation | None

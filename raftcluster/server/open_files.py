@@ -38,7 +38,10 @@ def raise_file_limit() -> None:
 
 
 def has_room(connections: int, descriptor: int) -> bool:
-    """Return True if enough file descriptors remain for `connections` workers, of which the newest has `descriptor`."""
+    """Return True if there are enough file descriptors for `connections` worker connections.
+
+    `descriptor` is the file descriptor of the newest one.
+    """
     files = file_limit()
     under_low_limit = min(files, SELECTABLE_FILES) // 4
     # The kernel allocates the lowest free descriptor, so a high number means that few are left.

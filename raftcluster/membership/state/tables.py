@@ -43,7 +43,7 @@ OBSERVER_TOKENS: Final = b"observer-tokens"
 """Key in `facts` for the ids of the tokens with which hosts join as observers."""
 
 MAX_INVITATIONS: Final = 256
-"""Maximum number of tokens kept, including used and expired ones. Bounds the scan that each invitation makes."""
+"""Maximum number of tokens kept, including used and expired ones. Creating a token scans all of them."""
 MAX_OLD_GENERATIONS: Final = 16
 """Number of past generations kept for operators to inspect. Nodes need only the chain to verify older ones."""
 MAX_CHAIN_LINKS: Final = 512

@@ -39,7 +39,11 @@ def first_of(links: Sequence[ManifestLink], root_hash: bytes) -> list[ManifestLi
 
 
 def after(links: Sequence[ManifestLink], known: ManifestLink) -> list[ManifestLink]:
-    """Return the chain starting at the link `known`. Raises `chain-forked` if a different link has that number."""
+    """Return the chain starting at the link `known`.
+
+    Raises `Rejected` with the code `chain-forked` if a different link has the same sequence number, or `chain-unknown`
+    if no link has it.
+    """
     ours = known.content()
     for position, link in enumerate(links):
         theirs = link.content()
