@@ -46,7 +46,10 @@ class Finding:
     """A Postfix setting that keeps greylisting, the shared tables or the quarantine from working as intended."""
 
     level: Literal["error", "warning"]
-    """`error` if mail is lost or stalled, which raises an alarm. `warning` if mail flows, but not as intended."""
+    """`error` if mail is lost or stalled, which raises an alarm. `warning` if mail flows, but not as intended.
+
+    A setting that keeps the node from writing the shared tables is also an `error`.
+    """
     feature: Literal["greylisting", "tables", "quarantine"]
     setting: str
     """What is at fault: a main.cf parameter, a service (`smtp/inet`) or an override (`smtp/inet/content_filter`)."""

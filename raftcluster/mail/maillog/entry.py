@@ -58,7 +58,7 @@ class MailLogEntry(NamedTuple):
     category: str = GREYLISTING
     """What wrote the entry: `greylisting`, `quarantine`, `log`, or a name chosen by the application."""
     source: str = "api"
-    """The caller: `policy` (Postfix), `lmtp` (the quarantine), `worker`, `api`, or a name chosen by the application."""
+    """Who logged it, such as `policy` (Postfix), `lmtp` (the quarantine), `worker`, `api`, or an application's name."""
     client_name: str = ""
     """The client's forward-confirmed reverse DNS name."""
     instance: str = ""
@@ -68,7 +68,7 @@ class MailLogEntry(NamedTuple):
     subject: str = ""
     """The subject. Empty in greylisting entries, because greylisting happens before the message is received."""
     degraded: bool = False
-    """True if the cluster did not decide in time."""
+    """True if the node answered without a decision by the cluster, for example after a timeout or an error."""
     lost: int = 0
     """In an entry with the action `Dropped`, the number of missing entries."""
     sequence: int = 0

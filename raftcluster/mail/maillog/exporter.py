@@ -125,8 +125,8 @@ class Exporter(Background):
         """Return the state of the export.
 
         `state` is connecting, connected, blocked (the receiver accepts nothing) or waiting (to retry after `error`).
-        `behind` counts the entries that have yet to be sent. `exported` counts the entries sent since startup,
-        including resends, and `lost` those that were deleted before their export was confirmed.
+        `behind` counts the entries that have yet to be sent. `exported` counts the entries sent since the exporter
+        started, including resends, and `lost` those that were deleted before their export was confirmed.
         """
         return {
             "to": self._settings.export,

@@ -145,7 +145,7 @@ class Appender:
         self.last = last_sequence(folder)
         """The number of the newest entry."""
         self.unsure = 0
-        """The number of entries that may be lost because a sync failed."""
+        """The number of entries that may be lost because a sync failed, or a partial write could not be undone."""
         self._path = folder
         self._descriptor: int | None = None
         self._size = 0
@@ -264,7 +264,7 @@ class Appender:
 
 
 def exported(folder: Path) -> int | None:
-    """Return the exporter's saved position, or None. Raises `OSError`."""
+    """Return the exporter's saved position, or None if its file is missing or malformed. Raises `OSError`."""
     try:
         saved: Any = json.loads((folder / POSITION).read_bytes())
     except (FileNotFoundError, ValueError):

@@ -41,7 +41,7 @@ VALUE_BYTES: Final = 1_000
 SHORT_BYTES: Final = 250
 """Length to which values are truncated if the line would otherwise exceed `LINE_BYTES`."""
 LINE_BYTES: Final = 7_000
-"""Size above which a line's values are shortened, because receivers accept messages of 8 KiB."""
+"""Size of a line's key=value pairs above which the values are shortened. Receivers accept messages of 8 KiB."""
 SYSLOG_FACILITY: Final = 2
 """The syslog facility `mail`."""
 SEQUENCE_MAX: Final = 2_147_483_647
@@ -228,7 +228,10 @@ def _cef_header(device: Device, category: str, action: str) -> str:
 
 
 def _extension(entry: MailLogEntry, device: Device, limit: int) -> str:
-    """Return an entry's nonempty CEF key=value pairs. Each value is truncated to `limit` bytes before it is escaped."""
+    """Return an entry's nonempty CEF key=value pairs.
+
+    Values are truncated to `limit` bytes before they are escaped. `act` and `dvchost` have their own, lower limits.
+    """
     decision, origin, cluster, reporter = _recurring_pairs(device, entry.category, entry.action, entry.source, limit)
     address = _address_pairs(entry.client)
     helo = entry.helo and f" shost={_value(entry.helo, limit)}"

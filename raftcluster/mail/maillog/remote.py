@@ -28,7 +28,7 @@ class RemoteMailLog(ApiPart):
 
 
 def _count_dropped(extension: Any, *, counts: Value, since: float) -> None:
-    """Handle a report from a worker's `WorkerBacklog` of how many mail log entries it dropped."""
+    """Record how many mail log entries a worker has dropped. The worker's `WorkerBacklog` sends this report."""
     extension.count_dropped(counts)
 
 

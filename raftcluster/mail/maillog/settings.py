@@ -18,7 +18,11 @@ from raftcluster.internal.arguments import is_address, spell_address, with_brack
 PREFIX: Final = "local/maillog/"
 SYSTEM: Final = "system"
 PORTS: Final = {"udp": 514, "tcp": 601, "tls": 6514}
-"""Default ports. UDP: RFC 5426, 3.3. TCP: that of syslog-conn, since RFC 6587 names none. TLS: RFC 5425, 4.1."""
+"""Default port of each protocol.
+
+UDP's is from RFC 5426, 3.3, and TLS's from RFC 5425, 4.1. RFC 6587 names none for TCP, so the port of the service
+`syslog-conn` is used.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ class ExportTarget(ABC):
     resend_seconds = 0.0
     """Age in seconds at which a sent entry is assumed to have arrived, unless it is still `pending`."""
     resend_bytes = 0
-    """Number of bytes sent after an entry at which it is assumed to have arrived, unless it is still `pending`."""
+    """Number of bytes that must follow an entry before it is assumed to have arrived, unless it is still `pending`."""
     least_pause = 0.0
     """Minimum pause in seconds that the receiver needs after each group of entries during a backlog."""
 

@@ -69,7 +69,7 @@ class MailWait:
 
     @property
     def seconds(self) -> int:
-        """The time from the first attempt to the last."""
+        """Seconds from the first attempt to the last."""
         return round(self.last - self.began)
 
     def add(self, entry: MailLogEntry, origins: list[str]) -> None:

@@ -76,7 +76,7 @@ class MailLogWriter(Background):
         self.durable = self._appender.last
         """The number of the newest durable entry."""
         self.dropped = 0
-        """The number of entries dropped since startup."""
+        """The number of entries dropped since this writer was created."""
         # How many of the dropped entries the log has reported. Used only by the thread.
         self._reported = 0
         self._queue: deque[MailLogEntry | Decision] = deque()
@@ -98,7 +98,7 @@ class MailLogWriter(Background):
 
     @property
     def unsure(self) -> int:
-        """The number of entries since startup that may be lost because a sync failed."""
+        """The number of entries from this writer that may be lost because the disk failed. See `Appender.unsure`."""
         return self._appender.unsure
 
     @property

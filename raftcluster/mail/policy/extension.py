@@ -97,7 +97,7 @@ class PolicyExtension(Extension):
 
 
 def _max_connections() -> int:
-    """Return the maximum number of Postfix connections that the limit on open files allows."""
+    """Return the limit on Postfix's connections: `POLICY_CONNECTIONS`, or less if the limit on open files is low."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     connections = min(limits.POLICY_CONNECTIONS, max(files - RESERVED_FILES, files // 2))
     if connections < limits.POLICY_CONNECTIONS:

@@ -75,7 +75,7 @@ class Parser:
 
     @property
     def has_policy_request(self) -> bool:
-        """Whether the incomplete or malformed input identifies itself as a policy request, unlike a port scan."""
+        """Whether the incomplete or malformed input declares itself a policy request. A port scan's input does not."""
         return self._attributes.get("request") == ACCESS_POLICY
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
@@ -136,7 +136,10 @@ class Parser:
 
 
 class Grammar(NamedTuple):
-    """The constants that `parse_requests` needs. The C extension reads these fields, and `names`, by position."""
+    """The constants that `parse_requests` needs.
+
+    The C extension reads the fields and the items of `names` by position, so their order matters.
+    """
 
     names: tuple[str, ...] = (
         *("request", "protocol_state", "sasl_username", "policy_context"),
@@ -216,7 +219,7 @@ def is_outgoing(attributes: Attributes) -> bool:
 
 
 def has_policy_request(data: bytes) -> bool:
-    """Return True if the first bytes of a connection identify it as a policy request, unlike a port scan."""
+    """Return True if a connection's first bytes declare it a policy request. Those of a port scan do not."""
     return f"request={ACCESS_POLICY}".encode() in data
 
 

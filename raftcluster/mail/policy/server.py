@@ -78,7 +78,8 @@ DEADLINE_MAX: Final = 60.0
 RESERVE_SHARE: Final = 0.1
 """Maximum fraction of the deadline that is held in reserve for a stalled read.
 
-The server gives its fallback answer `BRIEF_READ_SECONDS` before the deadline, or this fraction if that is less.
+The server gives its fallback answer when only the reserve is left. The reserve is `BRIEF_READ_SECONDS` or this fraction
+of the deadline, whichever is shorter.
 """
 GREYLIST_SHARE: Final = 0.95
 """Fraction of the server's timeout that the greylist may use.
@@ -86,7 +87,10 @@ GREYLIST_SHARE: Final = 0.95
 It is below 1 so that the greylist's degraded verdict arrives before the server gives its own fallback answer.
 """
 QUEUED_SECONDS: Final = 0.05
-"""Queueing delay on a connection after which a request is submitted as its own batch, with its earlier deadline."""
+"""Time that a request may wait behind another on its connection before it needs a batch of its own.
+
+The deadline of that batch counts from the request's arrival.
+"""
 DURATION_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 SOURCE: Final = "policy"
 OTHER_STATES: Final = ("CONNECT", "EHLO", "HELO", "MAIL", "DATA", "BDAT", "END-OF-MESSAGE")

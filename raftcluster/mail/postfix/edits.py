@@ -19,7 +19,7 @@ class Edits:
     """
 
     def __init__(self, configuration: Configuration, *, names_directory: bool) -> None:
-        """Start with no commands. With `names_directory`, each `postconf` gets the configuration directory in `-c`."""
+        """Start with no commands. With `names_directory`, each `postconf` command includes `-c DIRECTORY`."""
         self._configuration = configuration
         self._postconf = ["postconf", "-c", str(configuration.directory)] if names_directory else ["postconf"]
         # The new text of each setting that the commands change, and the entry of each new service.

@@ -262,7 +262,10 @@ class _Examiner:
             self._seen.append(f"{port.key} answers with {code}.")
 
     def _can_greet(self, port: MasterService) -> bool:
-        """Return True for a port with a known number that starts in plain SMTP. Otherwise, record why it is skipped."""
+        """Return True if the port can be probed. Otherwise, record why it is skipped.
+
+        A port cannot be probed if it starts with TLS, expects a proxy protocol, or has an unknown number.
+        """
         if self._configuration.is_on("smtpd_tls_wrappermode", port):
             reason = "it starts with TLS"
         elif self._configuration.value(f"{port.command}_upstream_proxy_protocol", port):

@@ -31,7 +31,7 @@ USUAL_DIRECTORY: Final = "/etc/postfix"
 POLL_INTERVAL: Final = 2.0
 """Interval in seconds at which the node polls main.cf and master.cf for changes."""
 CHECK_INTERVAL: Final = 60.0
-"""Interval in seconds at which the node rechecks even without a change, since a rule may be in a table."""
+"""Interval in seconds between checks while main.cf and master.cf are unchanged. A lookup table may have changed."""
 FAILURES_BEFORE_ALARM: Final = 2
 """Number of consecutive failed checks that raise an alarm. A single failure may be due to a half-written file."""
 
@@ -160,7 +160,7 @@ class Watcher(Background):
             )
 
     def _check(self, use: PostfixUse) -> str:
-        """Run the check, and return the alarm text, which names the first error, or "" if there is none."""
+        """Run the check, and return an alarm text that describes the first error. Return "" if there is no error."""
         configuration = read_configuration()
         if configuration is None:
             return ""

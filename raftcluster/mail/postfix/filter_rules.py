@@ -81,7 +81,10 @@ class MailRoute(NamedTuple):
 
 
 def transport_name(configuration: Configuration) -> str:
-    """Return the name of the transport to the node: `quarantine`, unless another kind of service has that name."""
+    """Return the name of the transport to the node.
+
+    It is `quarantine`, or `raftcluster-quarantine` if a service other than an LMTP or SMTP client has that name.
+    """
     namesake = configuration.services.get(f"{TRANSPORT}/unix")
     if namesake is None or namesake.command in ("lmtp", "smtp"):
         return TRANSPORT
@@ -203,7 +206,10 @@ def _is_for_node(configuration: Configuration, rule: Rule, node: Endpoint) -> bo
 
 
 def _rules_in(configuration: Configuration, service: MasterService | None, name: str) -> Iterator[Rule]:
-    """Yield the FILTER rules in the readable tables of one parameter, which lists tables or restrictions."""
+    """Yield the FILTER rules in the tables that the parameter `name` refers to. Unreadable tables are skipped.
+
+    The parameter is a list of either tables or restrictions.
+    """
     if name in (*CONTENT_CHECKS, "milter_header_checks"):
         tables = split_list(configuration.value(name, service))
     else:

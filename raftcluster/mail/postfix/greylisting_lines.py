@@ -345,8 +345,8 @@ def _lists_using(configuration: Configuration, server: MasterService, setting: s
 def _manual_remedy(configuration: Configuration, entrance: MasterService, question: str) -> str:
     """Return instructions for adding the policy check by hand, for a site where it cannot be added automatically.
 
-    They name a restriction list whose end incoming mail reaches. If there is none, they advise reordering the recipient
-    restrictions.
+    If incoming mail reaches the end of a restriction list, they advise appending the check there. Otherwise, they
+    advise reordering the recipient restrictions.
     """
     for list_name in reversed(lists_at_rcpt(configuration, entrance)):
         items = restrictions(configuration, entrance, list_name)
@@ -369,7 +369,10 @@ def _manual_remedy(configuration: Configuration, entrance: MasterService, questi
 def _permits_to_advise(
     configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]
 ) -> list[str]:
-    """Return the missing permits, except for tables that may accept all incoming mail before the policy check."""
+    """Return the missing permits that the administrator should put before the policy check.
+
+    Tables that may accept all incoming mail are left out, because possibly no mail would then reach the check.
+    """
     accepting_all = set()
     for restriction in all_restrictions(configuration, entrance):
         if _earliest_ending(configuration, [restriction]) == 0:

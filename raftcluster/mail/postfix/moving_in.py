@@ -23,7 +23,10 @@ class MoveLines(NamedTuple):
 
 
 def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
-    """Return the changes that replace the policy service at `port` with `restriction`, or add it if there is none."""
+    """Return the changes that replace the policy check for `port` with `restriction`.
+
+    If Postfix has no such check, the changes add `restriction` instead. `predecessor` is the other greylister's name.
+    """
     notes: list[str] = []
     try:
         configuration = read_configuration()
@@ -47,7 +50,7 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
 
 
 def _main_cf_lines(edits: Edits, configuration: Configuration, restriction: str) -> list[str]:
-    """Return main.cf lines for each parameter that contains `restriction` after the edits, or that the edits set."""
+    """Return the main.cf lines of the parameters that the edits set, and of those that already have `restriction`."""
     names = []
     for name in configuration.parameters:
         with_single_spaces = " ".join(edits.written(name).split())
@@ -116,7 +119,10 @@ def _advice_on_unlisted(configuration: Configuration, port: str) -> list[str]:
 
 
 def _nothing_replaced(configuration: Configuration, predecessor: str, port: str, policy: str) -> list[str]:
-    """Return a warning if Postfix may still query the predecessor, at an address or in a place that was not found."""
+    """Return a warning if Postfix may still query the predecessor, although no policy check for `port` was found.
+
+    Postfix may query it at another address, or from a place that was not searched.
+    """
     addresses = set()
     for server in (None, *paths.servers(configuration)):
         for question in policy_services.questions(configuration, server):

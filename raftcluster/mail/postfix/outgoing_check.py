@@ -91,7 +91,7 @@ def _is_for_own_clients(configuration: Configuration, server: MasterService, pol
 
 
 def _check_incoming_mail(configuration: Configuration, entrance: MasterService, policy: str) -> Iterator[Finding]:
-    """Yield a finding if nothing permits incoming mail before it reaches the outgoing check in a list."""
+    """Yield a finding for each outgoing check that incoming mail reaches because no earlier permit ends the list."""
     for list_name in lists_at_rcpt(configuration, entrance):
         items = restrictions(configuration, entrance, list_name)
         for restriction in items[: relaying.ending(configuration, items)]:
