@@ -72,7 +72,10 @@ class ReplayOutcome(NamedTuple):
     """The result of a replay."""
 
     findings: list[str]
-    """One line per command whose outcome differs between processes, showing its first such call. In log order."""
+    """One line for each command whose outcome differs between processes, in log order.
+
+    Each line shows the first call that differs.
+    """
     omissions: list[str]
     """One line for each state machine, command or part of the log that could not be compared, with the reason."""
 
@@ -212,7 +215,7 @@ def _classify_deviations(calls: list[MachineCall], answers: list[ReplayAnswer], 
 
 
 def _object_command(call: MachineCall) -> tuple[str, Value] | None:
-    """Return the method and the arguments if this is a well-formed command of a replicated object."""
+    """Return the method and arguments of a well-formed command to a replicated object, or None for any other call."""
     match _unpacked(call.command) if call.recipe.is_object else None:
         case [str(method), arguments]:
             return method, arguments

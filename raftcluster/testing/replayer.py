@@ -126,7 +126,10 @@ def _replay(calls: list[MachineCall], first: int, overlay: Overlay) -> ReplayAns
 
 
 def _differing_rows(own: Writes, recorded: Writes, before: Tables) -> Writes:
-    """Return the rows whose final values differ between two calls, regardless of the order of the writes."""
+    """Return the rows that `own` and `recorded` leave with different values, each with its value after `own`.
+
+    `before` has the tables as they were before the call. The order of the writes does not matter.
+    """
     old = {row: before.get(*row) for row in own.keys() | recorded.keys()}
     return {row: value for row, value in (old | own).items() if value != recorded.get(row, old[row])}
 

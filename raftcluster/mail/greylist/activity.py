@@ -139,7 +139,7 @@ class Activity:
         )
 
     def rates(self) -> Rates:
-        """Return the number of `checks` and `deferrals` per second for the last `ACTIVITY_SECONDS`, oldest first."""
+        """Return the per-second counts of `checks` and `deferrals` over the last `ACTIVITY_SECONDS`, oldest first."""
         with self._lock:
             first = int(self._clock()) - ACTIVITY_SECONDS
             seconds = list(self._seconds)
@@ -198,7 +198,10 @@ def waiting_senders(latest: Mapping[str, LatestChecks]) -> list[WaitingRow]:
 
 
 def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRow]) -> float:
-    """Return the number of seconds into the past for which `waiting`, from `waiting_senders`, is complete."""
+    """Return how far back, in seconds, the list `waiting` is known to be complete.
+
+    `waiting` is the result of `waiting_senders(latest)`.
+    """
     lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
     cuts = [max(ages) for ages in lists if len(ages) >= ACTIVITY_DEFERRALS]
     return min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])

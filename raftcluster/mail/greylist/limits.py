@@ -29,7 +29,7 @@ Networks that do not contain the client do not count.
 LIST_FILES_ENTRIES: Final = 250_000
 """Maximum total number of entries in list files. Every node holds them in memory, and reindexes a changed file."""
 LIST_FILES_BYTES: Final = 32 * MIB
-"""Maximum total size of the list files, which a node has to read between applying two log entries.
+"""Maximum total size of the list files. It is limited because a node has to read them between applying two log entries.
 
 The same limit applies to the files that are being uploaded.
 """

@@ -26,7 +26,10 @@ class Cache(Generic[K, V]):
         return entry[1] if entry is not None and time.monotonic() < entry[0] else None
 
     def put(self, key: K, value: V, expires: float, size: int) -> None:
-        """Store a value of about `size` bytes until `expires` (`time.monotonic()`), evicting old entries as needed."""
+        """Store a value of about `size` bytes, and evict old entries as needed.
+
+        `expires` is the `time.monotonic()` time at which the value expires.
+        """
         if (old := self._entries.pop(key, None)) is not None:
             self._free += old[2]
         self._entries[key] = (expires, value, size)

@@ -19,7 +19,10 @@ from raftcluster.mail.greylist.request import NO_FINDINGS, Findings
 from raftcluster.mail.text import cut
 
 SPF_REPEATED: Final = 10_000
-"""Minimum number of recent SMTP transactions that `note_repetition` remembers. A transaction lasts only seconds."""
+"""Number of recent SMTP transactions that `note_repetition` remembers before it may forget the oldest.
+
+That is enough, because a transaction lasts only seconds.
+"""
 
 _CLIENTS_KEPT: Final = 16_384
 _POOLS_KEPT: Final = 4_096

@@ -53,7 +53,7 @@ class CompiledSpf(NamedTuple):
     """False if further DNS answers would allow more terms to be compiled."""
 
     def result(self, client: bytes) -> SpfResult | None:
-        """Return the result for a packed address."""
+        """Return the SPF result for a client's packed address, or None if the client needs a full evaluation."""
         return self.results[bisect_right(self.starts, client) - 1]
 
 

@@ -57,7 +57,10 @@ class Probes:
         return refusal if time.monotonic() < end else self._zones.get(zone, "")
 
     def test_servers(self) -> None:
-        """Schedule a test of the name servers, which repeats while the first one is failing or none is configured."""
+        """Schedule a test of the name servers.
+
+        The test is repeated for as long as the first server is failing, or no server is configured.
+        """
         self._needs_test = True
         if self._testing is None or self._testing.done():
             self._testing = asyncio.create_task(self._test_servers())

@@ -44,7 +44,7 @@ Key = tuple[str, str]
 
 
 _Outcome = tuple[Server | None, DnsAnswer | None]
-"""The server that answered, if any, and its answer."""
+"""The server that answered, and its answer. If the answer is None, the server is meaningless."""
 
 
 class CachedAnswer(NamedTuple):
@@ -115,7 +115,10 @@ class CachingResolver:
         return answer
 
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
-        """Return the first answer from any server, bypassing the cache. If one fails or is slow, try the next."""
+        """Return the first answer from any server, or None if none answers. Bypasses the cache.
+
+        If a server fails or is slow, the next one is tried.
+        """
         return (await self._ask_servers(name, kind, DNS_NEXT_SERVER_SECONDS))[1]
 
     async def ask_block_list(self, name: str) -> DnsAnswer | None:
@@ -193,7 +196,10 @@ async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswe
 
 
 def _socket_address(server: Server) -> tuple[str, int] | tuple[str, int, int, int]:
-    """Return the address for `connect`, which needs the zone of `fe80::1%eth0` as a number. May raise `OSError`."""
+    """Return the server's address in the form that `socket.connect` takes. May raise `OSError`.
+
+    An IPv6 zone, as in `fe80::1%eth0`, is converted to the interface's index.
+    """
     address, port = server
     host, _, zone = address.partition("%")
     if not zone:
@@ -215,7 +221,10 @@ async def _exchange_by_udp(udp: socket.socket, question: bytes, seconds: float) 
 
 
 async def _is_readable(descriptor: int, seconds: float) -> bool:
-    """Wait for a datagram or an error. Cheaper than `loop.sock_recv` under `asyncio.timeout`."""
+    """Wait up to `seconds` for a datagram or an error on the socket. Return False on timeout.
+
+    This is cheaper than `loop.sock_recv` under `asyncio.timeout`.
+    """
     loop = asyncio.get_running_loop()
     outcome: asyncio.Future[bool] = loop.create_future()
 

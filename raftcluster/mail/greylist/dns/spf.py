@@ -178,7 +178,7 @@ def records_among(texts: list[str]) -> list[str]:
 
 
 def _for_macros(text: str, longest: int) -> str:
-    """Return `text` if it can be part of a domain name, and a placeholder otherwise."""
+    """Return `text` if it can be part of a domain name and has at most `longest` characters, or else a placeholder."""
     return text if len(text) <= longest and _LABELS.fullmatch(text) else _UNKNOWN
 
 

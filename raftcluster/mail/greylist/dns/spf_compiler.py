@@ -211,7 +211,10 @@ class Compiler:
             self._has_client_matched = True
 
     def _target(self, term: spftrace.Term, domains: tuple[str, ...]) -> str:
-        """Count a term against the limit on DNS terms, and return its target domain (by default, the current one)."""
+        """Return the domain that a term refers to, and count the term against the limit on DNS terms.
+
+        A term that names no domain refers to the last of `domains`.
+        """
         self._dns_terms += 1
         if self._dns_terms > spftrace.MAX_DNS_TERMS:
             raise _StopCompiling  # More than ten such terms are a permerror (RFC 7208, 4.6.4).

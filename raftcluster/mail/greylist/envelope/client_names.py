@@ -125,7 +125,10 @@ def _split_name(name: str | None) -> tuple[str, str]:
 
 
 def _has_address(host: str, client: str) -> bool:
-    """Return True if `host` embeds the end of the address: two IPv4 bytes in either order, or two IPv6 groups."""
+    """Return True if `host` embeds the end of the client's address.
+
+    The end is the last two bytes of an IPv4 address, or the last two groups of an IPv6 address, in either order.
+    """
     try:
         address = ip_address(client)
     except ValueError:

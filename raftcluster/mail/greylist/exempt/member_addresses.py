@@ -19,7 +19,7 @@ from raftcluster.transport import sockets
 LOOK_UP_SECONDS: Final = 300.0
 """Interval at which the members' host names are resolved. They are also resolved when the set of names changes."""
 RETRY_SECONDS: Final = 1.0
-"""Polling interval while some member has not yet connected to this node."""
+"""Polling interval while some member has not yet connected to this node. Also the pause after a failed step."""
 
 
 class MemberAddressWatcher(Background):

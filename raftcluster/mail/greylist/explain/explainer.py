@@ -103,7 +103,10 @@ class Explainer:
         return True
 
     def _look_up_facts(self, settings: Settings, mail: Mail, explanation: dict[str, Value]) -> DnsFacts:
-        """Look up the DNS facts for a deferred mail if the dry run made no lookup, e.g. because SPF was cached."""
+        """Look up the DNS facts for a mail that has to wait. For any other mail, return empty facts.
+
+        This is needed if the dry run made no lookup, for example because the SPF result was cached.
+        """
         if self.dns is None or not explanation["seconds_left"]:
             return DnsFacts()
         question = self.dns.question_after_deferral(settings, mail)

@@ -101,9 +101,9 @@ def to_time(text: str) -> float:
 
 
 def to_client(text: str) -> str:
-    """Expand a partial address, three IPv4 octets or four IPv6 groups, to a network in CIDR notation.
+    """Expand a partial address to a network in CIDR notation. Any other string is returned unchanged.
 
-    Any other string is returned unchanged.
+    A partial address has three IPv4 octets or four IPv6 groups.
     """
     if text.count(".") == 2 and "/" not in text:
         return f"{text}.0/24"

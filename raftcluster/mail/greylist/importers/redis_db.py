@@ -39,7 +39,7 @@ _SKIPPED: Final = {
     0xFB: "nn",  # sizes of a database
     0xFE: "n",  # number of a database
 }
-"""The layout of each item type in a dump, for skipping over it.
+"""The layout of each item type that the importer skips in a dump.
 
 `s` is a string, `n` is a number, and a digit is that many bytes. Parentheses stand for a count, followed by that many
 repetitions of their content. `m` stands for a module's fields, each preceded by its type, and terminated by type 0.

@@ -89,7 +89,10 @@ class InventoryRows:
         self._add_predecessor_scheme(inventory)
 
     def drop_inherited(self) -> None:
-        """Discard the inherited records, which checks cannot find if the cluster rejects their key scheme."""
+        """Discard the inherited records.
+
+        Called if the cluster rejects their key scheme, because checks cannot find the records without it.
+        """
         self.inherited = SpooledRows(_join_records)
 
     def _add_triplets(self, inventory: Inventory) -> None:

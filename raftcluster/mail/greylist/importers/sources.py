@@ -21,7 +21,7 @@ from raftcluster.internal.arguments import to_text, wide_encoding
 from raftcluster.internal.limits import MIB
 
 MOVE_IN_BYTES: Final = 1_024 * MIB
-"""Maximum size of a source after decompression: five million triplets in the most verbose format."""
+"""Maximum size of a source after decompression. Enough for five million triplets in the most verbose format."""
 MOVE_IN_LINES: Final = 20_000_000
 """Maximum number of lines in a source.
 

@@ -20,7 +20,10 @@ _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "
 _LINE: Final = re.compile(r"(\\\.)|(.*)\n")
 _UP_TO_END: Final = re.compile(r"(?=([^;]*))")
 _LOOKAHEAD: Final = 65_536
-"""Minimum lookahead, in characters. A longer value or definition may be treated as malformed."""
+"""Minimum lookahead, in characters. A longer value or definition may be treated as malformed.
+
+Also the maximum number of values in a row of an `INSERT` statement.
+"""
 
 
 class _Cursor:

@@ -34,7 +34,10 @@ _TITLES: Final = {
     "last": "last lastseen lastms updated",
     "passed": "passed status state",
 }
-"""The accepted header names for each column. If a header contains several, the first one listed here wins."""
+"""The accepted header names for each column.
+
+If a header line has several names for the same column, the name that is listed first here wins.
+"""
 _PASSED: Final = {
     **dict.fromkeys(["", *"yes y true t passed pass white whitelisted allowed known verified".split()], True),
     **dict.fromkeys("no n false f grey gray greylisted graylisted waiting pending deferred new".split(), False),
@@ -92,7 +95,10 @@ def _read_lines(source: str, lines: Iterable[str], found: Inventory) -> None:
 
 
 def _header(cells: list[str], delimiter: str) -> list[str]:
-    """Return the column name for each header cell, empty for an unknown one. Return [] if the line is not a header."""
+    """Return the column name for each cell of a header line, or [] if the line is not a header.
+
+    The name is empty for a cell that is not recognized.
+    """
     titles = [re.sub("[ _-]", "", cell.lower()) for cell in cells]
     columns = [""] * len(cells)
     for column, known in _TITLES.items():

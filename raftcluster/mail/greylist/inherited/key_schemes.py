@@ -30,7 +30,10 @@ SQLGREY_NONE: Final = b"-undef-"
 """sqlgrey's placeholder for a missing part of the sender's address."""
 _ZBASE32: Final = b"ybndrfg8ejkmcpqxot1uwisza345h769"
 _PART_BYTES: Final = 256
-"""Number of bytes of an address that regular expressions examine, which bounds their cost. SMTP allows no more."""
+"""Maximum number of bytes of a local part or recipient that the sqlgrey scheme examines.
+
+This bounds the cost of its regular expressions. SMTP does not allow longer addresses.
+"""
 _PATTERN_PARTS: Final = 100
 """Maximum size of a recipient that is turned into a regular expression, because compiling one is slow.
 
@@ -185,7 +188,7 @@ def _rspamd_keys(mail: _Attempt) -> list[bytes]:
 
 
 def _rspamd_hash(envelope: bytes) -> bytes:
-    """Return the first 100 bits of BLAKE2b in z-base-32, the lowest bits first."""
+    """Return rspamd's hash of an envelope: the first 100 bits of its BLAKE2b digest in z-base-32, lowest bits first."""
     bits = int.from_bytes(blake2b(envelope).digest(), "little")
     return bytes(_ZBASE32[bits >> at & 31] for at in range(0, 100, 5))
 
