@@ -40,7 +40,7 @@ class Resumption(NamedTuple):
     If so, a resumed stream starts again at the last position, and the client skips the duplicates.
     """
     origin: str = ""
-    """The call that returns the position at which the stream starts if `since` is not given."""
+    """The name of the call that returns the stream's starting position. A worker uses it if `since` is not given."""
 
 
 class Shortcut(NamedTuple):
@@ -93,7 +93,7 @@ class Call:
 
     # Only the library's own calls have the following fields, since a client must know them in advance.
     api: Callable[..., Any] | None = None
-    """The function that defines the call's parameters, from which a client takes the default deadline."""
+    """The function whose signature defines the call's parameters. Clients read the default deadline from it."""
     resumption: Resumption | None = None
     repeatable: bool = True
     """Whether a worker may retry the call after a lost connection.
@@ -104,7 +104,7 @@ class Call:
     """True if the call has no `deadline` argument, and the node completes it within the default deadline."""
     shortcut: Shortcut | None = None
     run_in_loop: Run | None = None
-    """The asyncio version of `run`, with which the socket's event loop executes a read without a thread.
+    """The asyncio version of `run`. It lets the socket's event loop execute a read without using a thread.
 
     For a stream, it returns an `AsyncIteration`.
     """
@@ -158,7 +158,7 @@ class Call:
 
     @property
     def takes_deadline(self) -> bool:
-        """True if the call has a `deadline` keyword argument, with which a client tells the node its timeout."""
+        """True if the call has a `deadline` keyword argument, which clients use to pass their timeout to the node."""
         return "deadline" in self._defaults
 
     @property

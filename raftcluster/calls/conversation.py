@@ -49,7 +49,7 @@ GREETING_SECONDS: Final = 0.25
 This applies even if the call's `patience`, its timeout for a node that is down, is shorter.
 """
 UNRESOLVED_CALLS: Final = 16_384
-"""Maximum number of calls with an unknown outcome whose first attempts a worker remembers."""
+"""Maximum number of calls with an unknown outcome that a worker remembers in `FirstAttempts.unresolved`."""
 _CHECK_BEFORE_RETRY: Final = "check `raftcluster status` before you retry"
 
 Answer = tuple[int, Value]
@@ -213,7 +213,10 @@ class Conversation:
             self.out.append(packed_request(number, method, arguments, None))
 
     def fail_all(self, text: str) -> None:
-        """Fail all pending calls with an error that has this text."""
+        """Fail all pending calls, with `text` as the reason.
+
+        A call that was never sent may instead report that the node is unreachable. See `_error`.
+        """
         for pending in list(self.pending.values()):
             self._give_up(pending, self._error(pending, text))
 

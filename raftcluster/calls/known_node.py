@@ -15,7 +15,10 @@ from raftcluster.errors import NotRunning, RaftclusterError, Unavailable
 from raftcluster.internal.waiting.flags import Flag
 
 MINOR_0_5: Final = 4
-"""The `minor` of release 0.5, the first whose nodes accept large frames and one socket per worker thread."""
+"""The `minor` of release 0.5.
+
+From that release on, a node accepts large frames, and enough sockets for each worker thread to have its own.
+"""
 
 _MOUNT_FOLDER: Final = (
     "a deleted socket is mounted here: mount its folder instead, since the node recreates the socket at each start"
@@ -37,7 +40,7 @@ class KnownNode:
         self.path = path
         self.is_worker = is_worker
         self.about: dict[str, Value] | None = None
-        """The node's latest description of itself (its *facts*), or None if this client has not received one yet."""
+        """The node's latest facts, or None if this client has not received any yet."""
         self.has_facts = Flag()
         self.minor = 0
         """The number of the node's release; see `releases`."""
@@ -50,9 +53,9 @@ class KnownNode:
 
     @property
     def last_facts(self) -> dict[str, Value]:
-        """The node's most recent description of itself, as received by any worker in this process at this path.
+        """The latest facts that any worker in this process has received from the node at this path.
 
-        A forked child inherits the value from its parent.
+        A forked child inherits them from its parent.
         """
         return _last_facts.get(self.path, {})
 
@@ -62,7 +65,7 @@ class KnownNode:
         return self.minor < MINOR_0_5 and self.about is not None
 
     def learn(self, about: dict[str, Value]) -> None:
-        """Store the node's description of itself, received on a socket that the node has accepted."""
+        """Store the node's facts, which arrived on a socket that the node has accepted."""
         if about != self.about:
             self.remember(about)
             self.minor = minor_of(about)
@@ -99,7 +102,7 @@ class KnownNode:
 
 
 def minor_of(about: dict[str, Value]) -> int:
-    """Return the node's release number (see `releases`) from its description of itself, or 0 if there is none."""
+    """Return the release number (see `releases`) from a node's facts, or 0 if they do not include one."""
     minor = about.get("minor")
     return minor if type(minor) is int else 0
 

@@ -59,7 +59,7 @@ class NodeConnection:
 
     @property
     def about(self) -> dict[str, Value] | None:
-        """The node's latest description of itself (its *facts*) on this connection, or None if none has arrived."""
+        """The node's latest facts on this connection, or None if none have arrived."""
         return self._node.about
 
     @property
@@ -208,9 +208,9 @@ class NodeConnection:
     # ---- The node's facts
 
     def wait_about(self, seconds: float) -> dict[str, Value]:
-        """Return the node's description of itself (its *facts*), waiting up to `seconds` for it to arrive.
+        """Return the node's facts, waiting up to `seconds` for them to arrive.
 
-        If it does not arrive, raise the reason why the node is unreachable, such as `NotRunning` or `MissingPrivilege`.
+        If they do not arrive, raise the reason why the node is unreachable, such as `NotRunning` or `MissingPrivilege`.
         """
         node = self._node
         # The shared socket and sockets in use are read continuously, but an idle socket may have unread facts.

@@ -160,9 +160,9 @@ class NodeSocket:
         return True
 
     def _confirm_facts(self) -> None:
-        """Make the node description received on this socket the client's current one.
+        """Make the facts received on this socket the client's current facts.
 
-        Another socket may have replaced it with a stale description that was buffered while that socket was idle.
+        Another socket may have replaced them with stale facts that were buffered while that socket was idle.
         """
         if self._about is not self._node.about and self._about is not None:
             self._node.learn(self._about)
@@ -183,7 +183,7 @@ class NodeSocket:
             conversation.on_socket(self.minor)
 
     def _connect_to_0_1(self, conversation: Conversation) -> bool:
-        """Reconnect to a node that did not understand `OPENING`, and use the 0.1 protocol, which has no greeting."""
+        """Reconnect using the 0.1 protocol, which has no greeting. Called if the node did not understand `OPENING`."""
         socket = _connect(self._node)
         if socket is None:
             return False

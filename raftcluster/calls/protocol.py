@@ -54,7 +54,10 @@ LENGTH_BYTES: Final = 4
 VALUE, ERROR, ITEM, END, BEGUN = range(5)
 INDEX_BYTES: Final = 8
 MINOR_0_6: Final = 5
-"""The `minor` of release 0.6, the first in which a retry includes the log index at which its first attempt started."""
+"""The `minor` of release 0.6.
+
+From that release on, a retry includes the log index at which the call's first attempt started.
+"""
 WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
@@ -65,7 +68,7 @@ ERRORS: Final = {
     if isinstance(each, type) and issubclass(each, RaftclusterError)
 }
 _SUBCLASSES: Final = (errors.InProgress, errors.TryAgain)
-"""The classes that clients up to 0.6 do not know. Such a client would raise a plain `RaftclusterError` for them."""
+"""The error classes that clients up to 0.6 do not know, and would raise as a plain `RaftclusterError`."""
 _SCALARS: Final = frozenset((str, bytes, int, float, bool, NoneType))
 
 
@@ -203,7 +206,7 @@ def packed_answer(
 
 
 def packed_result(number: int, value: bytes) -> bytes:
-    """Return the message for an already packed VALUE, so that a result shared by many calls is packed once."""
+    """Return a VALUE message for an already packed result. This lets many calls share a result that is packed once."""
     return codec.pack((number, VALUE, None))[:-1] + value  # None is one byte.
 
 

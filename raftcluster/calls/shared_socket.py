@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 EXPIRY_INTERVAL: Final = 0.02
 """Minimum interval between checks of the pending calls' deadlines, because there may be thousands of calls."""
 MAX_SLEEP_SECONDS: Final = 1.0
-"""Maximum time that the thread sleeps, because it cannot be woken if the application closes all descriptors."""
+"""Maximum time that the thread sleeps. If the application closes all descriptors, nothing else can wake it."""
 
 _Result = tuple["asyncio.Future[Answer]", Answer]
 
@@ -97,7 +97,7 @@ class SharedSocket:
                 self.start()
 
     def put(self, pending: PendingCall) -> None:
-        """Start a call, whose `on_answer` will be called on the socket's thread, or raise `Unavailable`."""
+        """Start a call, or raise `Unavailable`. The call's `on_answer` will run on the socket's thread."""
         if not self.has_started or sys.is_finalizing():
             self.start()
         self._queue.append(pending)

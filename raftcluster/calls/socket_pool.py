@@ -112,7 +112,7 @@ class SocketPool:
         return list(conversation.pending.values())
 
     def read_facts(self, seconds: float) -> None:
-        """Read any updates that the node has sent about itself.
+        """Read any new facts that the node has sent.
 
         On a new socket, wait up to `seconds` for the node's greeting.
         """

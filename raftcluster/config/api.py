@@ -645,7 +645,7 @@ class Config:
 
 
 def roll_back(found: Sequence[Difference], prefix: str, transact: Callable[..., int], **options: Any) -> int:
-    """Revert the differences `found` below `prefix`. See `Config.rollback`."""
+    """Revert the differences in `found`, which are those below `prefix`. See `Config.rollback`."""
     if not prefix:
         found = [each for each in found if not each.key.startswith(history.ACCESS_LINKS)]
     conditions, changes = history.reversal(found)
@@ -664,7 +664,7 @@ def default_deadline(size: int) -> float:
 
 
 def _time_left(end: float) -> float:
-    """Return the seconds until the monotonic time `end`. Raises `Unavailable` if it has passed."""
+    """Return the seconds left until the monotonic time `end`. Raises `Unavailable` if it has passed."""
     left = end - time.monotonic()
     if left <= 0:
         raise Unavailable("the change timed out before it was sent", subject=NAME, remedy="try again")
@@ -672,7 +672,7 @@ def _time_left(end: float) -> float:
 
 
 def _checked(changes: Sequence[Sequence[Value]]) -> tuple[list[list[Value]], dict[int, bytes]]:
-    """Validate the changes. Return them as lists, along with their packed values keyed by position."""
+    """Validate the changes. Return them as lists, and a dict of their packed values by position in `changes`."""
     packed: dict[int, bytes] = {}
     total = 0
     for number, change in enumerate(changes):

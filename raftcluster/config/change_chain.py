@@ -56,7 +56,7 @@ class Proof(NamedTuple):
     """The oldest revision whose change is still retained. The chain starts there."""
     last: int
     digest: str
-    """The hex digest of the newest change. It is the same on every node that has applied that change."""
+    """The hex digest of the newest change. It is the same on all nodes that are at the same revision."""
     bad: int | None
     """The first revision that was altered, or None if none was."""
     reason: str
@@ -163,7 +163,7 @@ def _expected_digest(tables: ReadTables, revision: int) -> bytes | None:
 
 
 def _revision_of(version: bytes) -> int:
-    """Return the revision of a packed version, or 0 (which no change has) if it is unreadable."""
+    """Return the revision of a packed version. If it is unreadable, return 0, which is never a change's revision."""
     try:
         revision = codec.unpack(version)[0]
     except (FrameError, TypeError, IndexError, KeyError):

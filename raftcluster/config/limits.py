@@ -19,7 +19,10 @@ CONFIG_INLINE_BYTES: Final = 64 * KIB
 CONFIG_PART_BYTES: Final = 128 * KIB
 """Size of the parts in which a large value is uploaded."""
 CONFIG_PAGE_BYTES: Final = 1 * MIB
-"""Size limit for one page of a read. The revision whose values cross the limit is included in full."""
+"""Size at which a page of a read ends.
+
+A revision is never split across pages, so a page may exceed this size.
+"""
 TRANSACTION_KEYS: Final = 1_000
 """Maximum number of changes in a transaction, and also of its conditions.
 

@@ -528,7 +528,7 @@ def _check_change(tables: ReadTables, key: Value, changed: dict[str, list[Value]
 
 
 def _store(tables: Tables, key: str, version: list[Value]) -> list[Value]:
-    """Store `version` as the newest version of `key`, and return its [key, number, digest]."""
+    """Store `version` as the newest version of `key`. Return its [key, number, digest] for the `changes` table."""
     name = key.encode()
     deleted = version[1] == DELETED
     if deleted and tables.get(VALUES, name) is None:
@@ -581,7 +581,7 @@ def _append_change(tables: Tables, revision: int, time: int, changed: list[Value
 
 
 def _forget(tables: Tables, stamp: bytes) -> None:
-    """Record that a version or change of this revision was dropped."""
+    """Record that a version or change was dropped. `stamp` is its packed revision."""
     if stamp > (tables.get(STATE, FORGOTTEN) or b""):
         tables.put(STATE, FORGOTTEN, stamp)
 

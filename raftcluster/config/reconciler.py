@@ -41,7 +41,10 @@ PROBLEM_LENGTH: Final = 500
 
 
 Versions = Mapping[str, int]
-"""The revisions of the stored keys in effect on a node, whether overrides or cluster-wide keys."""
+"""The revision of each stored key that is in effect on a node.
+
+A stored key is either the node's override or the cluster-wide key.
+"""
 
 
 class PrefixValues(NamedTuple):

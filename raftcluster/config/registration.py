@@ -28,9 +28,12 @@ NEW_NAME_REMEDY: Final = (
     "value; otherwise correct or delete the value"
 )
 CONFIRM_SECONDS: Final = 2.0
-"""Timeout for the linearizable read that confirms that the cluster has a newer type than this process."""
+"""Timeout for the linearizable read that checks whether the cluster's type really is newer than this process's."""
 _VERSION_TITLE: Final = re.compile(r"version (\d{1,10}) of the type", re.ASCII)
-"""Pattern of the schema title that holds the application's version when it differs from the stored version number."""
+"""Pattern of a schema title that records the application's version of the type.
+
+Such a title is added if that version differs from the stored version number. See `_successor`.
+"""
 _DECIMAL_PATTERN: Final = "^(?!^[-+.]*$)"
 """Start of the pattern with which some versions of pydantic describe a `Decimal`."""
 _DROPPED: Final = "only an earlier version has this field"
@@ -167,7 +170,10 @@ def _rules_by_field(document: Value) -> dict[str, Value]:
 
 
 def _rules(schema: dict[str, Value]) -> dict[str, Value]:
-    """Return a schema's rules in normal form, since each version of msgspec and pydantic spells them differently."""
+    """Return a schema's validation rules in a normal form that can be compared.
+
+    Different versions of msgspec and pydantic express the same rules differently.
+    """
     rules = {keyword: value for keyword, value in schema.items() if keyword not in _ANNOTATION_KEYWORDS}
     if "const" in rules:
         rules["enum"] = [rules.pop("const")]

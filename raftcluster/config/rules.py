@@ -17,7 +17,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 
 CONFIG_KEY_BYTES: Final = 240
-"""Maximum length of a key, excluding the prefix of an override."""
+"""Maximum length of a key. For an override, the `nodes/NAME/` prefix does not count."""
 
 assert core_limits.NAME_BYTES + CONFIG_KEY_BYTES + 16 <= core_limits.KEY_BYTES, (
     "The key of an override's version fits a row."
@@ -62,7 +62,7 @@ class CyclicValue(Rejected):
 
 
 class RevisionMismatch(Rejected):
-    """A condition of the change does not hold, because the key was changed in the meantime."""
+    """A condition of the change does not hold: the key does not have the expected revision or value."""
 
     code = "revision-mismatch"
 
@@ -128,7 +128,7 @@ def check_prefix(prefix: Value) -> None:
 
 
 def check_revision(revision: Value) -> None:
-    """Raise `Rejected` unless `revision` is a non-negative integer."""
+    """Raise `Rejected` unless `revision` is a non-negative integer below 2**63."""
     if type(revision) is not int or not 0 <= revision < 2**63:
         raise Rejected(
             f"{revision!a:.40} is not a valid revision", subject="revision", remedy="give a non-negative integer"

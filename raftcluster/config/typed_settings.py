@@ -39,7 +39,7 @@ The title is used for this because all releases store titles, and the state mach
 """
 _INTEGER_PATTERN: Final = "0|-?[1-9][0-9]{0,18}"
 _PYDANTIC_INTEGER_PATTERN: Final = "[-+]?[0-9]+"
-"""Pattern for integer keys in pydantic, which, unlike msgspec, accepts leading zeros and any length."""
+"""Pattern for integer dict keys in a pydantic model. Unlike msgspec, pydantic accepts leading zeros and any length."""
 _RAISE_VERSION: Final = "if the program's type allows this now, register it with a higher version"
 
 ReadValues = Callable[[str, str | None, Consistency], Mapping[str, Value]]
@@ -328,7 +328,10 @@ class _KeyedDict(NamedTuple):
 
 
 def _keyed_dict(annotation: Any) -> _KeyedDict | None:
-    """Return a `_KeyedDict` if the annotation is a (possibly optional) dict with integer or choice keys."""
+    """Return a `_KeyedDict` for a dict annotation whose keys are integers, or the strings of an enum or literal.
+
+    The dict may be optional. For any other annotation, and for an enum that defines `_missing_`, return None.
+    """
     kind = typing.get_origin(annotation)
     arguments = [each for each in typing.get_args(annotation) if each is not types.NoneType]
     if kind is typing.Annotated or (kind in (typing.Union, types.UnionType) and len(arguments) == 1):
@@ -414,7 +417,10 @@ def _allowed_names(model: Any) -> frozenset[str] | None:
 
 
 def _describe(error: Any) -> str:
-    """Return the message for a validation error. Pydantic's own would quote the values, which may be secret."""
+    """Return the message for a validation error.
+
+    For pydantic, the message is rebuilt, because the original quotes the values, which may be secret.
+    """
     if not _inherits(type(error), "pydantic", "ValidationError"):
         return str(error)
     return "; ".join(f"{'.'.join(map(str, problem['loc']))} {problem['msg']}" for problem in error.errors())

@@ -27,7 +27,7 @@ UPLOAD_STALL_SECONDS: Final = 10.0
 HURRY_SECONDS: Final = 30.0
 """An upload is no longer throttled once the caller's deadline is less than this many seconds away."""
 FULL_LINE_SIGHTINGS: Final = 3
-"""Number of times that a link with normally low latency must be seen congested before it counts as slow.
+"""Number of congestion observations after which an upload over a low-latency link requests the pieces feature.
 
 A host that pauses briefly looks the same as congestion, but only once.
 """
@@ -38,7 +38,7 @@ PIECES_FIELD: Final = "pieces"
 FEATURE_SECONDS: Final = 3.0
 """How long an upload waits for the pieces feature to be enabled before it falls back to sending whole parts."""
 _REUSE_SECONDS: Final = 2.0
-"""Minimum remaining lifetime for reusing a stored value. One that expires sooner is uploaded again."""
+"""Minimum remaining lifetime of an unreferenced upload for it to be reused. Otherwise the value is sent again."""
 
 
 class Peers(NamedTuple):
