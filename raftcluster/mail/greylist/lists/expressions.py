@@ -34,7 +34,10 @@ _LEAST_STEPS: Final = 50
 This limits an automaton to 1,000 expressions. RE2 holds the GIL for the 30 ms that it takes to compile them.
 """
 _FEW_AUTOMATA: Final = 2
-"""Number of automata up to which the literal prefilter is skipped, because it would cost more than it saves."""
+"""Number of automata up to which the literal prefilter is skipped, because it would cost more than it saves.
+
+Also the number of automata that may stay less than half full without being recompiled, if they are unchanged.
+"""
 _MANY_AUTOMATA: Final = 16
 """Number of automata above which `may_match` skips its test, which would cost more than calling `matching`."""
 

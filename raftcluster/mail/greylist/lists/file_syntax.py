@@ -197,7 +197,10 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _effect(action: str, default: str) -> str:
-    """Return the effect that corresponds to an action in a Postfix table."""
+    """Return the effect that corresponds to an action in a Postfix table, or `default` if the action is empty.
+
+    Raises `Rejected` for an action that has no equivalent.
+    """
     if not action:
         return default
     if action.split()[0] == "ok" or action in ("permit", "allow", "whitelist", rules.OPT_OUT):

@@ -28,7 +28,7 @@ ALLOWED: Final = "allowed"
 LISTED: Final = "listed"
 """Ruling: the mail is greylisted, even if SPF or a built-in exemption other than authentication would let it pass."""
 SILENT: Final = ""
-"""Ruling: no entry applies."""
+"""Ruling: the lists neither exempt the mail nor enforce a wait."""
 
 Row = tuple[Any, ...]
 """The fields of a `ListEntry` as a plain tuple.
@@ -173,7 +173,10 @@ class ListIndex:
         self._with_listed_parts: dict[tuple[int, int], set[int]] = {}
         networks = _Networks(keyed)
         self.blocks = networks.blocks
-        """Prefilter for IPv4 clients: no entry matches if the byte at `address >> BLOCK_SHIFT` is 0 or missing."""
+        """Prefilter for IPv4 clients, with one byte for each /20.
+
+        No `client` entry matches an address if the byte at `address >> BLOCK_SHIFT` is 0 or missing.
+        """
         self._client = networks.find
         self._names = _TextMatcher(keyed, sets, "rule", rules.CLIENT_NAME, rules.CLIENT_NAME)
         self._name = self._names.find_name
@@ -262,7 +265,10 @@ class ListIndex:
         return not self._names.is_empty and (not domain or self._names.may_have_name_below(domain))
 
     def may_have_sender(self, domain: bytes) -> bool:
-        """Return False if no entry can match a sender with this domain, given as received after the last @."""
+        """Return False if no entry can match a sender with this domain.
+
+        `domain` is the part of the address after the last @. It need not be in normal form.
+        """
         if not (domain.isascii() and rules.is_printable(domain.decode())):
             return True
         domain = domain.lower().rstrip(b".")

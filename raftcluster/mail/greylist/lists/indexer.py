@@ -58,7 +58,10 @@ The age is measured when the node learns of the change.
 OUTDATED_WAIT_SECONDS: Final = 1.0
 """How long checks wait for an outdated index to be replaced. Short enough to leave time for their decision."""
 THREAD_SHARE: Final = 0.25
-"""Fraction of the time that the indexer's thread works during a series of changes, unless its pause is capped."""
+"""Target fraction of the time that the indexer's thread works during a series of changes.
+
+The actual fraction may be higher, because the thread never pauses for more than `LONGEST_REST_SECONDS`.
+"""
 LONGEST_REST_SECONDS: Final = 1.0
 
 NOT_READY: Final = ListIndex((), 0)

@@ -60,7 +60,10 @@ def list_warning(kind: str, pattern: str) -> str:
 
 
 def _example(expression: str) -> str:
-    """Generate a short string that the expression probably matches, using first alternatives and minimal repeats."""
+    """Generate a short string that the expression probably matches.
+
+    It takes the first branch of each alternation, and repeats each part as few times as possible.
+    """
     groups = [[""]]
     for atom, optional, least in _ATOM.findall(expression[1:-1].replace("(?i)", "")):
         if atom.startswith("("):

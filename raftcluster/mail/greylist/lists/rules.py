@@ -268,7 +268,7 @@ def _domain(kind: str, pattern: str) -> str:
 
 
 def _fold(text: str) -> str:
-    """Lower-case the ASCII letters, as in addresses."""
+    """Lowercase only the ASCII letters, as the normalization of addresses does."""
     return text.encode("utf-8", "surrogatepass").lower().decode("utf-8", "replace")
 
 

@@ -79,7 +79,8 @@ def read_row(line: str) -> Row | None:
 def _action_column(cells: list[str]) -> int | None:
     """Return the index of the first cell that is an action, or None.
 
-    A word such as `OK` counts only in the first cell, because in another column it could mean anything.
+    A word that allows mail, such as `OK`, counts only in the first cell, because in another column it could mean
+    anything.
     """
     for column, cell in enumerate(cells):
         if _ACTION.fullmatch(cell) and (column == 0 or not _ALLOWING.fullmatch(cell)):

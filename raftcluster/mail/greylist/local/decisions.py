@@ -56,7 +56,7 @@ KEPT_MAX: Final = 1_000_000
 The same limit applies separately to local aliases.
 """
 GROUP: Final = 256
-"""Group commit size: batches of checks are added to one disk write until they total this many checks."""
+"""Target number of checks in one disk write (a group commit). Also the maximum size of a `CheckList`."""
 WAITING_MAX: Final = 10_000
 """Queue capacity, in checks. While the queue is full, further mail is deferred immediately."""
 RETRY_SECONDS: Final = 1.0
@@ -66,7 +66,7 @@ WANTED_SECONDS: Final = 0.05
 BATCH_BYTES: Final = 96 * limits.KIB
 """Target size of a merge command. No further row is added once the total size reaches it."""
 CLEAN_ROWS: Final = 64
-"""Number of rows per table and second that the idle thread checks for expiry while `replicate` is off.
+"""Number of rows of each table that the idle thread checks for expiry every second while `replicate` is off.
 
 While the thread is deciding checks, it instead checks two rows per table for each record that it adds.
 """

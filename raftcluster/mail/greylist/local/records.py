@@ -82,7 +82,11 @@ class LocalRecord(NamedTuple):
     """A triplet's record in this node's local table."""
 
     began: int
-    """The cluster time at which the node started keeping this record."""
+    """The cluster time at which the node started keeping this record.
+
+    It is earlier if the record continues the wait of a related record. While `replicate` is off, each pass resets it to
+    the current time.
+    """
     record: Record
 
     @property
@@ -172,7 +176,7 @@ class LocalTable(Generic[R]):
 
     @property
     def keys(self) -> dict[bytes, None]:
-        """All keys, in insertion order."""
+        """The keys of all rows, as an ordered set. They are read from disk on first use, and new keys are appended."""
         if self._keys is None:
             self._keys = dict.fromkeys(key[len(self.prefix) :] for key in self._rows.keys(self.prefix))
         return self._keys

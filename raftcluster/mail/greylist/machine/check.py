@@ -36,7 +36,7 @@ NULL_SENDER: Final = 1
 HASHED: Final = 2
 """Flag: the command contains no addresses."""
 CLIENT: Final = 4
-"""Flag: the node believes that the client is auto-allowed. See `allowed_clients`."""
+"""Flag: the node believes that the client is auto-allowed. See `stages.allowed_clients`."""
 ANSWERED: Final = 8
 """Flag set by older versions when they had already deferred the client, regardless of the cluster's decision."""
 FLAGS: Final = NULL_SENDER | HASHED | CLIENT | ANSWERED

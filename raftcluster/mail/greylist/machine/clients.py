@@ -199,7 +199,10 @@ def inspect_allowed(key: bytes, value: bytes) -> None:
 
 
 def _write(tables: Tables, key: bytes, client: ClientRecord, needed: int, new: bool) -> int | None:
-    """Write a client's row, and add the client to `allowed` if it has enough passes."""
+    """Write a client's row. Return its expiry time if the row is `new`, and None otherwise.
+
+    A client with enough passes is also added to `allowed`, unless that table is full.
+    """
     sequence, held, allowed = before = _counts(tables)
     if 0 < needed <= client.passes and client.sequence == 0 and allowed < ALLOWED_MAX:
         sequence = sequence + 1

@@ -44,7 +44,7 @@ _SEQUENCE_ROW: Final = Struct(">QQ")
 
 
 def add_due(due: Due, key: bytes, expires: int, time: int) -> None:
-    """Schedule `key`, which expires at `expires`, in `due`."""
+    """Add `key` to `due`, under the `due_minute` for its expiry time `expires`."""
     due.setdefault(due_minute(expires, time), []).append(key)
 
 
@@ -77,8 +77,8 @@ def reset_cursor(tables: Tables) -> None:
 def take_due(tables: Tables, time: int, budget: int, due: Due, *, paced: bool = False) -> int:
     """Remove about `budget` due keys from the index, and return how many were removed.
 
-    Expired rows are deleted, and the keys of the remaining rows are rescheduled in `due`. An index row is processed as
-    a whole, unless `paced` is set, which makes the budget exact.
+    Each key's record, client or alias is deleted if it has expired. Otherwise the key is rescheduled in `due`. An index
+    row is processed as a whole, unless `paced` is set, which makes the budget exact.
     """
     stop = _MINUTE.pack(time // MINUTE_MS + 1)
     cursor = tables.get(STATE, _CURSOR) or _MINUTE.pack(0)
@@ -106,7 +106,10 @@ def take_due(tables: Tables, time: int, budget: int, due: Due, *, paced: bool = 
 
 
 def write_due(tables: Tables, due: Due, taken: int) -> None:
-    """Write the keys in `due` to the index, and update its key count, given that `taken` keys were removed."""
+    """Write the keys in `due` to the index, and update the count of indexed keys.
+
+    `taken` is the number of keys that `take_due` removed from the index.
+    """
     sequence, held = _SEQUENCE_ROW.unpack(tables.get(STATE, _SEQUENCE) or bytes(_SEQUENCE_ROW.size))
     for minute, keys in due.items():
         for at in range(0, len(keys), ROW_KEYS):
@@ -117,7 +120,7 @@ def write_due(tables: Tables, due: Due, taken: int) -> None:
 
 
 def is_used(tables: ReadTables) -> bool:
-    """Return True if the greylist has ever stored a record."""
+    """Return True if the greylist has ever stored a triplet's or a client's record."""
     return tables.get(STATE, _SEQUENCE) is not None
 
 

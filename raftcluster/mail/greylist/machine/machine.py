@@ -137,7 +137,7 @@ class RecordsAct(NamedTuple):
     what: str
     """What was done to the records: `forgotten` or `imported`."""
     detail: str
-    """The selection that was forgotten, or the number of imported records and their file name."""
+    """The selection that was forgotten, or the number of imported records and their source, such as a file name."""
     author: str
     node: str
     reason: str
@@ -622,9 +622,10 @@ def _client_key(rest: bytes, flags: int) -> bytes:
 
 
 def _counted(old: bytes, first: int, time: int, expires: int, passed: bool, deferred: bool, node: bytes) -> bytes:
-    """Return the row `old` with the given state, without its triplet, and with one more check counted for `node`.
+    """Build a record's row from the given state and the counters in the row `old`, with one more check for `node`.
 
-    The nodes stay sorted. A new node is not counted if the row already has `NODES_MAX` nodes.
+    The result does not include the triplet. The nodes stay sorted. A new node is not counted if the row already has
+    `NODES_MAX` nodes.
     """
     nodes = old[HEAD.size - 1]
     end = HEAD.size + nodes * NODE.size

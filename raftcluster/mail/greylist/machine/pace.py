@@ -50,7 +50,10 @@ def sweep(tables: Tables, time: int) -> None:
 
 
 def since_last_step(tables: ReadTables, key: bytes, time: int) -> int:
-    """Return the milliseconds since the last step recorded under `key`, capped at `LONGEST_STEP_MS`."""
+    """Return the milliseconds since the last step recorded under `key`, capped at `LONGEST_STEP_MS`.
+
+    If no step is recorded, the result is that cap.
+    """
     last_step = int.from_bytes(tables.get(STATE, key) or b"")
     return min(time - last_step, LONGEST_STEP_MS)
 

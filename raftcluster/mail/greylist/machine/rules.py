@@ -202,7 +202,10 @@ def _normal_local(local: bytes) -> bytes:
 
 
 def _without_hashes(srs: re.Match[bytes]) -> bytes:
-    """Return the normal form of a matched SRS address. A `re.sub` template is slower, even without a match."""
+    """Return the normal form of a matched SRS address.
+
+    This is a function because a `re.sub` template would be slower, even when nothing matches.
+    """
     return b"srs:" + b"=".join(srs.groups())
 
 

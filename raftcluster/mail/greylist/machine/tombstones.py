@@ -38,7 +38,7 @@ OTHERS_MAX: Final = 200
 SWEEP_ROWS: Final = 1_000
 """Rows scanned by one `sweep` command, which takes a few milliseconds."""
 ENTRY_ROWS: Final = 64
-"""Number of rows of an unfinished sweep that an ordinary log entry scans."""
+"""Number of rows that an ordinary log entry scans when it advances an unfinished sweep."""
 
 _COUNTS: Final = Struct(">QQ")
 _HELD: Final = b"forgotten"

@@ -15,7 +15,10 @@ from raftcluster.mail.greylist.machine.record import HEAD, RECORDS
 from raftcluster.mail.greylist.machine.settings import DAY, SettingsRevision
 
 TRAINING_WINDOW_MS: Final = 8 * DAY * 1000
-"""A week plus one day, so that weekly mail is learned."""
+"""Length to which training extends the retry window, unless `life` is shorter.
+
+It is a week plus one day, so that weekly mail is learned.
+"""
 
 T = TypeVar("T", bound=ReadTables)
 

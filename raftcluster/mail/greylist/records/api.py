@@ -335,7 +335,10 @@ class Records:
     aacts = twin(acts)
 
     def _selected(self, named: dict[str, str | None]) -> Selection:
-        """Return the selection for `forget`: a single triplet if the patterns specify exactly one."""
+        """Return the selection for `forget`.
+
+        It is a single triplet if the patterns are exactly a client's address, a sender and a recipient.
+        """
         match {name: value for name, value in named.items() if value is not None}:
             case {"client": client, "sender": sender, "recipient": recipient, **others} if (
                 not others and "/" not in client

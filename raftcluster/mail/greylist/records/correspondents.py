@@ -128,7 +128,10 @@ class Correspondents:
 
 
 def _reply_triplet(sender: str | bytes, recipient: str | bytes) -> bytes:
-    """Return the packed triplet of the reply to a mail, or empty bytes if no reply is expected."""
+    """Return the packed triplet of the reply to a mail.
+
+    The result is empty for a bounce, for mail within one domain, and if an address is invalid or has no domain.
+    """
     if CONTROL.search(to_bytes(sender) + to_bytes(recipient)):
         return b""
     try:
