@@ -124,7 +124,10 @@ def _return_ports(configuration: Configuration, release: Endpoint) -> list[Maste
 
 
 def cleanup(configuration: Configuration, service: MasterService) -> MasterService | None:
-    """Return the cleanup service that checks the headers and maps the addresses of mail accepted by `service`."""
+    """Return the cleanup service for mail accepted by `service`, or None if master.cf lacks it.
+
+    That service checks the mail's headers and maps its addresses.
+    """
     return configuration.services.get(f"{configuration.value('cleanup_service_name', service)}/unix")
 
 

@@ -61,7 +61,7 @@ def questions(configuration: Configuration, service: MasterService | None) -> li
 
 
 def addresses_in(table: str) -> list[str]:
-    """Return the addresses of the policy services that the actions of a readable access table query."""
+    """Return the policy service addresses in an access table's actions, or an empty list if it is unreadable."""
     entries = read_entries(table) or []
     actions = "\n".join(entry.action for entry in entries)
     return re.findall(rf"{ASK}[\s,{{]+([^\s,}}]+)", actions)
@@ -159,7 +159,7 @@ def other_greylisters(
 
 
 def _is_running_postgrey(configuration: Configuration, asked: str) -> bool:
-    """Return True if a postgrey is running on this host whose options make it listen on `asked`."""
+    """Return True if a postgrey process on this host listens on `asked`, according to its command line."""
     for _, options in running_postgreys():
         addresses = [f"unix:{path}" for path in options.get("unix", [])]
         addresses += [str(endpoint(port)) for port in options.get("inet", [])]

@@ -216,7 +216,7 @@ def _admits_only_logins(items: Sequence[Restriction]) -> bool:
 
 
 def _has_tight_size_limit(configuration: Configuration, service: MasterService) -> bool:
-    """Return True if the largest mail that an entrance accepts is too large for `service` once it has more headers."""
+    """Return True if added headers could push a mail that an entrance accepted over the size limit of `service`."""
     limit = _number(configuration, "message_size_limit", service)
     if limit == 0:
         return False  # Zero means that there is no limit.

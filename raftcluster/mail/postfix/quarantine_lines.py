@@ -276,7 +276,10 @@ def _apply_rule(
     _check_no_conflicting_rule(configuration, former_cleanup, parameter)
 
     def setting_of(name: str) -> str:
-        """Return the setting from which `cleanup` gets a parameter. It has copies of the former service's overrides."""
+        """Return the setting from which `cleanup` gets the parameter `name`.
+
+        `cleanup` has copies of the overrides of `former_cleanup`.
+        """
         if former_cleanup is not None and name in former_cleanup.overrides:
             return f"{cleanup.key}/{name}"
         return name
@@ -410,7 +413,10 @@ def _add_mappings(
 def _override_all(
     edits: Edits, configuration: Configuration, service: MasterService, always: dict[str, str], if_set: dict[str, str]
 ) -> None:
-    """Override the service's parameters in `always`, and those in `if_set` that have a different, nonempty value."""
+    """Apply the overrides in `always` and `if_set` to the service.
+
+    One in `if_set` is skipped if the parameter is empty or already has that value.
+    """
     for name, value in always.items():
         edits.override(service, name, value)
     for name, value in if_set.items():

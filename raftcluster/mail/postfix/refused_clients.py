@@ -35,7 +35,10 @@ def check(configuration: Configuration, server: MasterService, policy: str) -> l
 
 
 def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
-    """Yield a remark for each kind of refused client, where it is unclear whether the site intends to refuse it."""
+    """Yield a remark for each relay permit whose clients the recipient restrictions may refuse.
+
+    The site may intend that, so it is not a finding. Servers for which `check` has a finding are skipped.
+    """
     for server in paths.servers(configuration):
         if check(configuration, server, policy):
             continue
@@ -72,7 +75,10 @@ def _has_port_for_logins(configuration: Configuration) -> bool:
 
 
 def _overruled_permits(configuration: Configuration, server: MasterService) -> list[str]:
-    """Return the server's relay permits that are missing before the barrier in main.cf's recipient restrictions."""
+    """Return the server's relay permits that main.cf's recipient restrictions lack before their barrier.
+
+    Only permits that may match a client of this server are included; see `_has_clients`.
+    """
     items = restrictions(configuration, server, RECIPIENTS)
     present = relaying.relay_permits(configuration, items)
     if present is None or RECIPIENTS in server.overrides or _BARRIER not in map(str, items):

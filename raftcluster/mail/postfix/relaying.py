@@ -218,7 +218,10 @@ def _listed_mailboxes(configuration: Configuration) -> list[str]:
 
 
 def _site_domains(configuration: Configuration) -> set[str]:
-    """Return the domains that main.cf names, without the host's own names, which `mydestination` has by default."""
+    """Return the site's mail domains according to main.cf.
+
+    localhost and the host's own name are left out, because `mydestination` has them by default.
+    """
     domains = set()
     for parameter in _DOMAIN_PARAMETERS:
         for domain in split_list(configuration.value(parameter).lower()):

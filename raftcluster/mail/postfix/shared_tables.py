@@ -62,5 +62,5 @@ def add_lines(edits: Edits, configuration: Configuration, folder: str) -> None:
 
 
 def _names_another_list(item: str) -> bool:
-    """Return True for a reference such as `$header_checks` to another list, which gets the table itself."""
+    """Return True if `item` refers to another list, as `$header_checks` does. That list gets `CHANGED` instead."""
     return item.startswith("$") and item.rstrip("})").endswith((*_TABLE_LIST_SUFFIXES, "_restrictions"))

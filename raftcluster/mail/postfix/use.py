@@ -32,7 +32,7 @@ class PostfixUse:
     restriction: str | None = None
     """The restriction that queries the policy server, as the node prints it.
 
-    By default, mail passes while the policy server is down.
+    If it is None, a default restriction is used, which lets mail pass while the policy server is down.
     """
     quarantine: str | None = None
     """The `HOST:PORT` on which the node accepts marked mail."""

@@ -42,9 +42,9 @@ from raftcluster.storage.local import LocalStore
 log = logging.getLogger("raftcluster.quarantine")
 
 RETRY_SECONDS: Final = 0.5
-"""Interval between attempts to report releases without a quorum to the cluster.
+"""Interval between attempts to report a release that was made without a quorum.
 
-Until a release is reported, other hosts can release the same message again.
+Until the release is reported to the cluster, other hosts can release the same message again.
 """
 REJECTED_SECONDS: Final = 60.0
 """Retry delay after a rejected report. The cluster rejects a second delivery while a member runs version 0.2."""
@@ -67,7 +67,7 @@ class ReleaseNote(NamedTuple):
     author: str
     outcome: Literal["unknown", "delivered"] = "unknown"
     answer: str = _UNKNOWN
-    """The mail server's answer."""
+    """The mail server's answer. While the outcome is unknown, a text that says so."""
     is_reported: bool = False
 
     @property

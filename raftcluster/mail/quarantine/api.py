@@ -747,7 +747,7 @@ class Quarantine:
         return self._attachment.deliver if self.delivery_for is None else self.delivery_for(message.content.node)
 
     def _open_here(self) -> OpenMessage | None:
-        """Return the function with which a search reads messages. It must not wait for other hosts."""
+        """Return the function that a search uses to read messages. That function must not wait for other hosts."""
         return self.index.open_message if self.index else self._attachment.open_message
 
 

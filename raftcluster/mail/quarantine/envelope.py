@@ -42,7 +42,7 @@ class Recipient(NamedTuple):
 
     address: bytes
     orcpt: str
-    """The original recipient, `rfc822;xtext`; empty when the client gave none."""
+    """The original recipient as `TYPE;ADDRESS`, such as `rfc822;b@example.org`. Empty if the client gave none."""
     notify: str
     """NEVER, or a comma-separated subset of SUCCESS, FAILURE and DELAY; empty when the client gave none."""
 

@@ -10,7 +10,10 @@ from typing import Final
 from raftcluster.mail.quarantine.id_set import find_aligned
 
 FINGERPRINT_DIGITS: Final = 20
-"""Length of an id's fingerprint: the hash of envelope and message that follows the timestamp, in hex digits."""
+"""Length of a fingerprint, in hex digits.
+
+The fingerprint is a hash of the envelope and the message. In an id, it follows the timestamp.
+"""
 GROUPS: Final = 16**3
 """Number of groups (hash buckets) in the index. An id's last three digits select its group.
 

@@ -82,7 +82,10 @@ class HeldMail:
         members: ReadMembers,
         other_members: Callable[[], Mapping[str, str]],
     ) -> None:
-        """Listen at `listen`; the caller starts `threads`. Raises `Rejected`, `Refusal` and storage errors."""
+        """Create the components, and listen for LMTP at `listen`. The caller must start the `threads`.
+
+        Raises `Rejected`, `Refusal` and storage errors.
+        """
         try:
             from raftcluster.mail.quarantine.receiver import LmtpReceiver
         except ModuleNotFoundError as error:

@@ -44,7 +44,10 @@ from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
 
 QUARANTINE_RETRY_SECONDS: Final = 2.0
-"""Delay before a node asks again for a new message that it has not received."""
+"""Delay before a node asks again for a new message that it has not received.
+
+It is also the extra pause after a failed round, and the timeout for a quorum when counting the missing messages.
+"""
 QUARANTINE_SURVEY_SECONDS: Final = 600.0
 """Base interval at which a node compares all records with all its files. A large quarantine uses a multiple."""
 
@@ -70,7 +73,7 @@ _TASK_BUDGET_SECONDS: Final = 1.0
 It keeps them from delaying new messages.
 """
 _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
-"""Number of records for which the pause between surveys grows by one `QUARANTINE_SURVEY_SECONDS`.
+"""Number of records that adds one more `QUARANTINE_SURVEY_SECONDS` to the pause between surveys.
 
 This bounds the load in a large quarantine.
 """

@@ -36,9 +36,9 @@ _HAND_OVER_PAUSE_SECONDS: Final = 0.1
 _IDS_PER_REQUEST: Final = 1_000
 """Maximum number of messages per request. If there are more, the checksums are compared first."""
 _MESSAGES_PER_PAUSE: Final = 5_000
-"""Throttles the repeated queries about messages that still have no copy on another member.
+"""Number of messages without a copy elsewhere that adds one search interval to the pause between rechecks.
 
-The pause between queries grows by one search interval for each multiple of this number of such messages.
+This throttles the repeated queries to the other members when there are many such messages.
 """
 
 
