@@ -35,7 +35,10 @@ from raftcluster.objects.methods import Signature
 FEATURE: Final = CORE_FEATURES.feature_of["engine rule batch"]
 
 COMMAND_CALLS: Final = 1_024
-"""Maximum number of calls per command, since a running command blocks the node. Must be the same on all nodes."""
+"""Maximum number of calls in one batch command. Must be the same on all nodes.
+
+The limit is needed because the node does nothing else while it applies a command.
+"""
 COMMAND_BYTES: Final = limits.OPERATION_BYTES // 2
 """Maximum total size of the arguments in a command with several calls."""
 CALL_BYTES: Final = 32
@@ -47,7 +50,7 @@ Must be the same on all nodes.
 """
 
 _SUFFIX: Final = ".batch"
-"""Suffix for the method name, so that the request id of a batch never matches that of a single call."""
+"""Suffix added to the method name. It lets the cluster detect a request id used for both a batch and a single call."""
 _NUMBER_BYTES: Final = 9
 _NUMBERS: Final = frozenset({type(None), bool, int, float})
 """Types that pack to at most `_NUMBER_BYTES`, so their size can be counted without packing."""

@@ -16,7 +16,7 @@ from raftcluster.objects.batch_command import FEATURE
 Submit = Callable[[Proposal], None]
 
 ATTEMPT_SECONDS: Final = 0.1
-"""Timeout of one attempt to enable the feature. Kept short to honor the deadlines of held batches."""
+"""Timeout of one attempt to enable the feature. It is short, so that held batches do not overrun their deadlines."""
 
 
 class EnableFeature(Protocol):

@@ -99,7 +99,7 @@ class RemoteMembers(ApiPart):
 
     @CALLS.declared("members.features", right="read")
     def features(self) -> builtins.list[FeatureDict]:
-        """Return the features of the members' applications.
+        """Return the features that are enabled or that any member has reported, sorted by name.
 
         Each feature has its `name`, whether it is `enabled`, and the members that do not support it in `missing`.
         """
@@ -191,7 +191,10 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.confirm_clock")
     @draws_one_id
     def confirm_clock(self, today: str) -> None:
-        """Confirm that the leader's clock shows today's date. If cluster time is days behind, it then jumps ahead."""
+        """Confirm that the leader's clock is correct, so that a cluster time that lags by days jumps forward to it.
+
+        Call this on the leader. `today` is today's date as YYYY-MM-DD, which that clock must show.
+        """
 
     @CALLS.declared("members.rename_product")
     @draws_one_id
@@ -287,7 +290,10 @@ class RemoteTeardown(ApiPart):
     def destroy_this_host(
         self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
     ) -> str:
-        """Start the teardown of this node alone, unless it is a working member. Return the id of the event."""
+        """Start tearing down only this node, and return the id of the event. A working member refuses the call.
+
+        With `dry_run`, only check that the node is not a working member, and return "".
+        """
 
 
 class ClusterClient(StatusApi):

@@ -1,4 +1,7 @@
-"""The core's calls for both workers and administrators. Those for administrators only: `admin` and `core_client`."""
+"""The core's calls that both workers and administrators can make.
+
+The calls that only administrators can make are in `admin` and `core_client`.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,10 @@ Each time a query needs another row, the worker resends all of its earlier reads
 approach this limit.
 """
 _PRIVATE_MACHINES: Final = ("cluster", "config", "notifications")
-"""Core state machines that other processes reach only through dedicated calls. Workers drive leases directly."""
+"""Core state machines that other processes can reach only through dedicated calls.
+
+The lease machine is not listed, because workers send commands to it and read its tables directly.
+"""
 
 
 def _is_private(node: Any, machine: str) -> bool:

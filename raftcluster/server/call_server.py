@@ -159,7 +159,7 @@ class CallServer:
         self.path = os.fspath(path)
         self._socket_path = lasting_path(path)
         self.about: dict[str, Value] = {}
-        """Information about the node that is sent to clients, such as its id and name."""
+        """The node's facts, such as its id and name, which are sent to clients."""
         self._node = node
         self._calls = calls
         self._name = f"raftcluster-{name}"
@@ -241,7 +241,7 @@ class CallServer:
                 pool.shutdown(cancel_futures=True)
 
     def facts(self) -> dict[str, Value]:
-        """Return up-to-date information for `about`. May block on the node."""
+        """Return the node's current facts, for `about`. May block on the node."""
         return {"version": VERSION, "minor": MINOR, "id": self._node.id, "name": self._node.name}
 
     def author(self, connection: ClientConnection) -> str:
@@ -572,7 +572,10 @@ class CallServer:
             queue.advance()
 
     def _accept(self) -> None:
-        """Accept pending clients one by one, so that a flood of them cannot exhaust the file descriptors."""
+        """Accept up to `ACCEPTS` pending clients.
+
+        Each one is handled before the next is accepted, so that a flood of clients cannot exhaust the file descriptors.
+        """
         for _ in range(ACCEPTS):
             try:
                 sock, _ = self._listener.accept()

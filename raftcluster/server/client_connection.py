@@ -59,7 +59,7 @@ READ_BYTES: Final = 32 * limits.KIB
 A frame that is longer than this counts toward `ARRIVING_BYTES`.
 """
 ARRIVING_BYTES: Final = 128 * limits.MIB
-"""Once the large frames being read reach this total size, further ones wait in their sockets."""
+"""Limit on the total size of the large frames being read. Once it is reached, further ones wait in their sockets."""
 BEGUN_SECONDS: Final = 1.0
 """Minimum interval between BEGUN messages, which report the node's applied index to a worker that is making changes.
 

@@ -24,7 +24,7 @@ CACHE_BYTES: Final = 16 * limits.MIB
 ENTRY_BYTES: Final = 256
 """Overhead charged for each entry, in addition to its arguments and its answer."""
 ANSWER_BYTES: Final = 8 * limits.KIB
-"""Maximum size of a cached answer, because one frame of requests may ask for a thousand copies of it."""
+"""Maximum size of a cached answer. A single frame of requests may ask for a thousand copies of it."""
 
 
 class CacheKey(NamedTuple):
@@ -47,7 +47,10 @@ class ConfigCache:
         self._bytes = 0
 
     def key(self, message: CallRequest, *, is_trusted: bool) -> CacheKey | None:
-        """Return the cache key of a call, or None if it is not cacheable. Raises the error of a stopped node."""
+        """Return the cache key of a call, or None if it is not cacheable.
+
+        If the node is closed or has failed, a cacheable call raises the same error as a query would.
+        """
         arguments = message.arguments
         if message.method not in READS or self._change_count is None or type(arguments) is not dict:
             return None

@@ -73,7 +73,7 @@ def decode(body: bytes, takes_any_size: Callable[[str], bool]) -> LargeFrame | R
 
 
 def _only_call(body: bytes) -> CallRequest | None:
-    """Return the call's number and name if the frame has exactly one message, or None otherwise."""
+    """Return a request with only the call's number and name if the frame has exactly one message, or else None."""
     try:
         return request([*codec.unpack_head(body, lengths=(1, 4), scalars=2), None, None])
     except FrameError:

@@ -182,7 +182,10 @@ class CoreWorker(NodeApi, Closing):
         """Keep the connection for the next call."""
 
     def patience(self, seconds: float | None = None) -> float:
-        """Return how long to wait for a node that is down: the worker's `patience`, or else the call's timeout."""
+        """Return how long to wait for a node that is down.
+
+        That is the worker's `patience` if it has one, or else the call's timeout `seconds`, or else `CALL_SECONDS`.
+        """
         if self._patience is not None:
             return self._patience
         return limits.CALL_SECONDS if seconds is None else seconds

@@ -62,7 +62,7 @@ class WorkerServer(CallServer):
         return MissingPrivilege(text, subject=self.path, remedy="have the node's process allow this user")
 
     def author(self, connection: ClientConnection) -> str:
-        """Return the client's user id."""
+        """Return the client's user id in the form "uid N"."""
         return f"uid {connection.user}"
 
     def _check_capacity(self, connection: ClientConnection) -> Unavailable | None:
@@ -99,4 +99,4 @@ def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Valu
 
 
 CALLS_0_1: Final = [Call(name, run=_lease_rows) for name in ("lease.get", "lease.scan")]
-"""The calls that workers of release 0.1 make instead of `query`."""
+"""The calls that workers of release 0.1 use instead of `query` to read the lease tables."""

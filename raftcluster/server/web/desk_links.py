@@ -34,7 +34,10 @@ LINK_CHANGE_SECONDS: Final = 5.0
 
 PREFIX: Final = ACCESS_LINKS
 REVOKED: Final = "web/links-revoked"
-"""A file that holds a time in milliseconds. While it exists, the node refuses links issued up to that time."""
+"""Path of the file that records an unfinished `withdraw_all`.
+
+It holds a time in milliseconds. While it exists, the node refuses the links that were issued up to that time.
+"""
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")
 
 log = logging.getLogger("raftcluster.web")

@@ -1,4 +1,4 @@
-"""Readiness: whether checks should be sent to a node."""
+"""Readiness: whether a load balancer should send greylist checks to a node."""
 
 from __future__ import annotations
 
