@@ -42,7 +42,10 @@ from raftcluster.mail.text import cut, printable, readable
 from raftcluster.status import NodeStatus, has_leader
 
 DESK_REQUESTS: Final = 8
-"""Maximum number of concurrent help desk requests. Each runs on its own thread."""
+"""Maximum number of concurrent help desk requests. Each runs on its own thread.
+
+The same limit applies separately to the mail log searches that a node runs for other members.
+"""
 DESK_ROWS: Final = 100
 """Number of result rows after which a request returns. The page's next request continues the search."""
 DESK_SEARCH_SECONDS: Final = 1.0
@@ -161,7 +164,11 @@ class Desk:
                 return _Part(mails, after, part.progress, unread)
 
     def _to_answer(self, part: _Part) -> Row:
-        """Build the response: the `mails`, the `next` cursor, the `progress`, and what was not searched."""
+        """Build the response to a search request.
+
+        It has the `mails`, the `next` cursor and the `progress`. `unread`, `without_log` and `warning` report what
+        could not be searched.
+        """
         warning = "" if has_leader(self._status()) else "This server is cut off, so the latest mail is missing."
         return {
             "mails": part.rows,

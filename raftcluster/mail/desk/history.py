@@ -60,13 +60,13 @@ class DeferredMail(NamedTuple):
     attempts: int
     """The number of times that the mail was deferred."""
     passed: float = 0.0
-    """When the mail passed, or 0."""
+    """The Unix time at which the mail passed, or 0."""
     waiting: FoundRecord | None = None
     """The greylist record of the mail, if it is still waiting."""
     has_other_pass: bool = False
     """True if mail with the same envelope later passed from another client, and so may have been this mail's retry."""
     is_fully_logged: bool = True
-    """True if the logs of all hosts reach back to the mail's last deferral."""
+    """True if the mail's last deferral was found in a log, and the logs of all hosts reach back that far."""
 
 
 class History:

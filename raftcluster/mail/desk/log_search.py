@@ -34,7 +34,10 @@ class LogStep(NamedTuple):
     keys: list[bytes]
     """The greylist record keys of the matching entries. Release 0.5 sends and understands only this form of result."""
     since: float
-    """The earliest time that the search has covered, or 0 if it reached the first entry ever written."""
+    """The earliest time that the search has covered, or 0 if it reached the first entry ever written.
+
+    It is infinite if the member runs release 0.5, which does not report this time.
+    """
     next: LogPosition | None
     """The position from which the search continues backward, or None if it is finished."""
 
@@ -83,7 +86,7 @@ class LogSearch:
 
 
 def logged_triplet(entry: MailLogEntry, settings: Settings) -> Triplet | None:
-    """Return the triplet of an entry, or None if it has no client address or no recipient."""
+    """Return the triplet of a log entry, or None if its client is not an IP address or its recipient is empty."""
     try:
         return Triplet.of(settings, entry.client, entry.sender, entry.recipient)
     except Rejected:
@@ -91,7 +94,7 @@ def logged_triplet(entry: MailLogEntry, settings: Settings) -> Triplet | None:
 
 
 def _matching_key(search: AddressSearch, settings: Settings, entry: MailLogEntry) -> bytes | None:
-    """Return the record key for the mail in this entry, or None if the search does not match it."""
+    """Return the record key for the mail in a greylist entry that matches the search, or None for any other entry."""
     if entry.category != GREYLISTING or (triplet := logged_triplet(entry, settings)) is None:
         return None
     return key_of(triplet.pack()) if search.is_logged_match(entry.sender, triplet) else None

@@ -329,7 +329,10 @@ class SharedFiles:
         return [entry for key in keys if shared_key(key).startswith(PREFIX) and (entry := self._config.entry(key))]
 
     def _read_postfix(self) -> tuple[Configuration | None, list[Use]]:
-        """Return the configuration of this host's Postfix, and the places where it refers to the shared files."""
+        """Return the configuration of this host's Postfix, and the places where it refers to the shared files.
+
+        Returns `(None, [])` if this node has no folder for files, or if there is no readable configuration.
+        """
         with suppress(Refusal):  # The writer reports a configuration that cannot be read.
             if self._folder is not None and (configuration := read_configuration()):
                 return configuration, find_uses(configuration, self._folder)

@@ -41,7 +41,10 @@ def to_key(name: str) -> str:
 
 
 def clean(name: str, content: bytes) -> str:
-    """Decode a file as an editor saved it, ending each line with LF. Raises `Rejected` if it is not text."""
+    """Decode a file as an editor saved it, and end each line with LF.
+
+    Raises `Rejected` if the file is not text, or contains U+FFFD or a byte that cannot be decoded.
+    """
     text = to_text(content)
     if found := re.search("[\0\ufffd]", text):
         number = text.count("\n", 0, found.start()) + 1
@@ -72,7 +75,10 @@ def unpack(name: str, value: Value) -> str:
 
 
 def inflate(name: str, value: Value) -> bytes:
-    """Return the bytes of a string or of a zlib-compressed value. Raises `Rejected` for any other value."""
+    """Return the bytes of a string or of a zlib-compressed value.
+
+    Raises `Rejected` for any other value, and for one that decompresses to more than `limits.FILE_BYTES`.
+    """
     if isinstance(value, str):
         return value.encode()
     stream = zlib.decompressobj()

@@ -13,7 +13,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.postconf import split_entry
 
 _LOGICAL_LINE: Final = re.compile(r"^[^\s#].*?(?=\n[^\s#]|\Z)", re.MULTILINE | re.DOTALL | re.ASCII)
-"""An unindented line, with the indented lines, comments and empty lines that follow it."""
+"""Matches an unindented line, together with the indented lines, comments and empty lines that follow it."""
 _CONTENT: Final = re.compile(r"[ \t]*[^\s#]", re.ASCII)
 _ACTION: Final = re.compile(r"OK|REJECT|DUNNO|DEFER\w*|DISCARD|HOLD|FILTER|PREPEND|REDIRECT|PERMIT|[45]\d\d")
 _RULES: Final = {
@@ -40,7 +40,7 @@ _USELESS_KEYS: Final = (
 """Keys that Postfix never looks up, as rows of (pattern, what is wrong, remedy)."""
 _USELESS_KEY: Final = re.compile("|".join(f"({pattern})" for pattern, _, _ in _USELESS_KEYS))
 _PLAIN_KEY: Final = re.compile(r"[\w@.+=-]*\w", re.ASCII)
-"""Fast path: nearly all keys have this form, which is much quicker to test."""
+"""Matches an ordinary key. Nearly all keys have this form, which is much quicker to test than `_USELESS_KEY`."""
 
 
 class Line(NamedTuple):

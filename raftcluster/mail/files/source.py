@@ -26,7 +26,10 @@ Replacing fewer keys is an ordinary edit, even if they are all the keys that the
 _REPLACEMENT: Final = "\ufffd"
 _PCRE_PATTERN: Final = re.compile(r"(?:if\s+)?!?([^\w\s])(?:\\.|(?!\1)[^\\])*\1")
 _CHANGED_BYTES: Final = re.compile(r"[\udc80-\udcff]|(?<=.)\ufeff|\r(?=[^\r])")
-"""Matches what decoding a file changes: bytes that are not UTF-8, and a byte order mark or a CR within a line."""
+"""Matches the characters that would change when a file is decoded.
+
+They are bytes that are not UTF-8, and any byte order mark or CR in the middle of a line.
+"""
 
 
 def prepare(name: str, content: bytes, *, force: bool = False) -> str:
@@ -91,7 +94,10 @@ def describe_doubts(name: str, text: str) -> list[str]:
 
 
 def _check_bytes(name: str, content: bytes) -> None:
-    """Reject a pattern whose bytes would change. Postfix compares bytes, so it would then match different mail."""
+    """Raise `Rejected` if storing a pattern file as UTF-8 would change the bytes of a line other than a comment.
+
+    Postfix compares bytes, so a changed pattern would match different mail.
+    """
     if b"\n" not in content:
         content = content.replace(b"\r", b"\n")
     lines = content.removeprefix(codecs.BOM_UTF8).decode(errors="surrogateescape").split("\n")

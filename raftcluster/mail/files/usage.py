@@ -140,7 +140,10 @@ def check_without_folder(configuration: Configuration) -> list[Finding]:
 
 
 def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
-    """Return each place where main.cf or master.cf names a file in `folder`, even via a symlink to it or its index."""
+    """Return each place where main.cf or master.cf names a file in `folder`.
+
+    A symlink to such a file, or to its index, counts as well.
+    """
     real = os.path.realpath(folder)
     uses = []
     for setting, value in configuration.settings():
@@ -158,7 +161,10 @@ def find_uses(configuration: Configuration, folder: Path) -> list[Use]:
 
 
 def _piped_files(value: str) -> list[str]:
-    """Return the paths of the tables in a setting's value that are in a `pipemap`, but not its last table."""
+    """Return the paths of the tables whose results a `pipemap` in the setting's `value` passes on to another table.
+
+    Those are all tables of each `pipemap` except the last.
+    """
     paths = []
     for start in re.finditer(r"pipemap:(?=\{)", value):
         in_braces, *_ = split_list(value[start.end() :])

@@ -24,6 +24,9 @@ def to_reply(text: str, seconds: int, recipient: str | bytes) -> str:
 
 
 def to_format(text: str) -> str:
-    """Convert `text` to a format with exactly one placeholder, because early 0.1 workers compute `text % seconds`."""
+    """Convert the setting `text` to a `%` format string with exactly one placeholder.
+
+    Early 0.1 workers need this form, because they compute `text % seconds`.
+    """
     before, place, after = text.partition("%s")
     return (place or "%.0s").join(part.replace("%r", "").replace("%", "%%") for part in (before, after))

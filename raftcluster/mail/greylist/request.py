@@ -102,7 +102,7 @@ class CheckRequest:
         if mail.instance:
             first_id = _derive_id(node_id.encode(), mail.instance.encode("utf-8", "surrogatepass"), self.recipient)
         self.request_id = findings.request_id or first_id
-        """Idempotency key under which the cluster remembers the result."""
+        """Idempotency key under which the cluster remembers the result. None if the mail has no SMTP instance."""
         self.name = None if first_id is None else (first_id, findings.is_repetition)
         """Cache key for the outcome of a local decision. Unlike `request_id`, it does not change with the settings."""
         self._pack(self._allow)
@@ -155,7 +155,10 @@ class CheckRequest:
 
     @property
     def pool(self) -> str:
-        """The domain whose hosts count as one client, or empty if the client is identified only by its network."""
+        """The pool that the client's host name belongs to, or empty if it has none or pools are not in use.
+
+        An SPF pool is not reported here, but in `findings.pool`.
+        """
         is_used = self.current.has_aliases and self.current.settings.pools
         return pool_of(self.mail.client_name, self.client) if is_used else ""
 

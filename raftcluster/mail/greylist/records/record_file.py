@@ -42,7 +42,7 @@ Format = Literal["jsonl", "csv"]
 MAGIC: Final = "raftcluster-greylist"
 VERSION: Final = 1
 LINE_CHARACTERS: Final = 16 * limits.ADDRESS_BYTES
-"""Maximum length of a record's line, even if every character is escaped."""
+"""Maximum length of a line in an export. Enough for any record, even if every character of it is escaped."""
 FAULTS_NAMED: Final = 100
 """Maximum number of invalid lines that an import reports individually. Further ones are only counted."""
 BATCH_ROWS: Final = 500

@@ -65,7 +65,7 @@ PASSES_PER_SECOND: Final = 200
 STEP_PASSES: Final = 16
 """Number of mails looked up in one read. Checks are blocked during the read."""
 RETRY_INTERVAL: Final = 2.0
-"""Seconds between retries while there is no quorum."""
+"""Seconds before a failed update is retried, for example while there is no quorum."""
 
 _CLOCK_MARGIN_MS: Final = 1_000
 """Tolerance for the estimated cluster time at which a mail passed.

@@ -23,7 +23,10 @@ from raftcluster.mail.greylist.machine.rules import KEY_BYTES, network_in
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 LOOK_SECONDS: Final = 1.0
-"""Minimum interval between reads of the table. It is reread after a check is answered, if it may have changed."""
+"""Minimum interval between the table reads that checks trigger.
+
+The table is reread after a check is answered, if it may have changed.
+"""
 LATE_SECONDS: Final = 3.0
 """Age at which a stale cache is refreshed before a check is submitted, instead of after it is answered."""
 

@@ -67,7 +67,7 @@ class AnswerSheet:
     """The answers to a list of mails, which arrive in parts. May be used from any thread."""
 
     def __init__(self, mails: list[Mail], on_done: Callable[[], None]) -> None:
-        """Create an empty sheet for `mails`. `on_done` is called once every mail has its answer."""
+        """Create an empty sheet for `mails`. `on_done` is called when all of them have their answers."""
         self.mails = mails
         self._on_done = on_done
         self._answers: list[Any] = [None] * len(mails)

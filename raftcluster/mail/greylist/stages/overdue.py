@@ -29,7 +29,7 @@ LEAST_SECONDS: Final = 0.001
 
 
 def seconds_until(end: float) -> float:
-    """Return the seconds left until `end`, for use as the deadline of a call."""
+    """Return the seconds left until `end`, but at least `LEAST_SECONDS`, for use as the deadline of a call."""
     return max(LEAST_SECONDS, end - time.monotonic())
 
 
@@ -58,7 +58,10 @@ class OverdueWatch(Background):
         self._was_used = False
 
     def mails(self, mails: Sequence[Mail], on_answers: OnAnswers) -> WatchedMails:
-        """Return a relay that passes the node's answers for `mails` to `on_answers`, or fallback ones on timeout."""
+        """Return a relay that passes the node's answers for `mails` to `on_answers`.
+
+        If the node does not answer in time, the relay passes on fallback verdicts instead.
+        """
         return WatchedMails(self, mails, on_answers, self._overdue)
 
     def add(self, give_up: Callable[[], None], end: float) -> None:

@@ -44,7 +44,10 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
 
 _NO_ADDRESS: Final = b"\0"
-"""A placeholder sender that matches no list entry, for matching a mail against the lists without its sender."""
+"""A placeholder sender, used to match a mail against the lists without its real sender.
+
+No entry for an address or a domain matches it, although a broad regular expression may.
+"""
 _ADDRESS_TYPES: Final = (str, bytes, bytearray)
 
 
@@ -73,7 +76,7 @@ class Screen:
         self._lists = lists
         self._dns = dns
         self.members: frozenset[str] = frozenset()
-        """The addresses of the other members."""
+        """The addresses of the other members that handle mail. Their mail has a built-in exemption."""
         # The most recently used rules, and their sieve.
         self._latest = self._make_rules(SettingsRevision(0, {}), ListIndex((), 0))
 

@@ -24,7 +24,10 @@ DEGRADED_KEPT: Final = 10_000
 INSTANCES_KEPT: Final = 10_000
 """Size of the cache that records which recipient of each SMTP transaction got the X-Greylist header."""
 VERDICTS_KEPT: Final = 4_096
-"""Size of the LRU cache for each kind of verdict. Creating a verdict costs as much as packing its check."""
+"""Size of each of the two LRU caches of verdicts, for deferrals and for first passes.
+
+They are cached because creating a verdict costs as much as packing its check.
+"""
 
 CORRESPONDENT: Final = "correspondent"
 """Verdict reason for a mail that passes because the recipient has written to its sender."""
