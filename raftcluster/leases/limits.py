@@ -8,4 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 LEASES: Final = 10_000
-"""Maximum number of leases at any time, including released ones whose `at_least` has not elapsed."""
+"""Maximum number of leases at any time.
+
+A released or expired lease still counts until its `at_least` has elapsed and a tick has removed it.
+"""

@@ -57,7 +57,7 @@ _SPARE_TOKENS: Final = 100_000
 
 
 class LeaseHeld(Rejected):
-    """The lease has a holder, or it was released and its `at_least` has not passed yet."""
+    """The lease has a holder, or the `at_least` of its last holder has not passed yet."""
 
     code = "lease-held"
 

@@ -246,7 +246,7 @@ def read_page(tables: ReadTables, time: int, after: int, limit: int) -> Notifica
 
 
 def read_dropped(tables: ReadTables) -> int:
-    """Return the highest position that was dropped because the stream was full."""
+    """Return the highest position that was dropped because the stream was full, or 0 if none was."""
     return read_number(tables, _DROPPED)
 
 

@@ -24,7 +24,10 @@ from raftcluster.objects.encoding import Encoding, Mismatch
 _NOTE: Final = "\0raftcluster"
 """The key of the note in an encoded record. It cannot collide with a field name."""
 _EXACT_WORDS: Final = frozenset({"None", "bool", "int", "str", "bytes", "list", "tuple", "dict"})
-"""Type names that never alter a value: a type built only from them either rejects it or keeps it intact."""
+"""Names of the types whose decoding never alters a value.
+
+A type that is built only from these either rejects a value or keeps it intact.
+"""
 
 Parameters = Mapping[str, Encoding]
 """The encodings of a method's parameters by name."""

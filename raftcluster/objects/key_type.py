@@ -22,7 +22,7 @@ from raftcluster.objects.encoding import ANY, Encoding, Mismatch
 from raftcluster.objects.keys import END, decode_key, encode_basic_key, encode_key, end_of_prefix
 
 _BASIC_WORDS: Final = frozenset({"Any", "str", "int", "float", "tuple"})
-"""The only type names that occur in the description of a key type made of strings, numbers and tuples."""
+"""The type names that may occur in the `Encoding.text` of a basic key type. See `BasicKeys`."""
 _NUMBERS: Final = ("int", "float")
 _REMEDY: Final = "use str, int, float, bytes, UUID, datetime, date, an enum, or a tuple of these"
 
@@ -141,7 +141,7 @@ def _members_of(item: Encoding) -> dict[object, enum.Enum]:
 
 
 def _with_stored_values(item: Encoding) -> Encoding:
-    """Return the encoding, with each member's stored value added to its description if the type is an enum.
+    """Return `item`, with each member's stored value added to its `text` if it encodes an enum other than a flag.
 
     A class that renumbers the members then differs in the catalog, and is rejected before it can misread a key.
     """

@@ -38,7 +38,7 @@ _SIGN_BIT: Final = 1 << 63
 _ALL_BITS: Final = (1 << 64) - 1
 _LARGEST_INT: Final = (1 << 64) - 1
 _DISTANCE_OFFSET: Final = 1 << 15
-"""Bias added to an int's distance from its nearest float, so that negative distances are unsigned and sort first."""
+"""Bias added to an int's distance from its nearest float, so that it can be stored unsigned and still sort in order."""
 _MICROSECOND: Final = timedelta(microseconds=1)
 _FIRST_INSTANT: Final = datetime.min.replace(tzinfo=UTC)
 _FIRST_WALL_TIME: Final = _FIRST_INSTANT.replace(tzinfo=None)

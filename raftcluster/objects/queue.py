@@ -128,7 +128,7 @@ class _Limit:
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
-    """Record that an attempt has ended, after which its consumer can no longer change the item.
+    """A record of an attempt that has ended. The consumer of that attempt can no longer change the item.
 
     The field names are stored, so they must not change.
     """
@@ -159,7 +159,10 @@ class Queue(Replicated, Generic[V]):
     _ready: Table[tuple[int, int], None] = Table()
     """(priority, id) of each ready item, so that the first key is the next item to take."""
     _taken: Table[tuple[float, int], None] = Table()
-    """(time when ready, id) of each taken or delayed item, so that overdue items sort first."""
+    """(time when ready, id) of each taken or delayed item, so that overdue items sort first.
+
+    An item that has started its last attempt is in `__deaths` instead.
+    """
     _numbers = Table(int, key=str)
     """A single row, "last", with the id of the newest item."""
     __deaths: Table[tuple[float, int], None] = Table()
@@ -556,8 +559,8 @@ class Queue(Replicated, Generic[V]):
     def __look(self) -> Outlook:
         """Check whether a waiter should try to take an item.
 
-        Falls back to polling `is_ready` if a subclass overrides it, since it may then depend on the time, or if the
-        node runs release 0.2.
+        Falls back to polling `is_ready` if the node runs release 0.2, or if a subclass overrides that method. An
+        override may depend on the time.
         """
         if type(self).is_ready is Queue.is_ready:
             with _UnlessNodeLacksRead():
@@ -676,9 +679,10 @@ class Queue(Replicated, Generic[V]):
 
     @read
     def __dead_page(self, after: tuple[float, int], until: float) -> list[tuple[float, int, DeadLetter[V] | None]]:
-        """Return the next page of dead letters that died by `until`, following the (time, id) in `after`.
+        """Return the page of dead letters that follows the (time, id) in `after`.
 
-        Each entry is (time, id, dead letter), with None for the dead letter if its item cannot be read.
+        Only items that became dead letters by the cluster time `until` are included. Each entry is (time, id, dead
+        letter), with None for the dead letter if its item cannot be read.
         """
         last_time, last_id = after
         keys = self.__deaths.keys(start=(last_time, last_id + 1), stop=(min(until, self.now), math.inf))

@@ -39,7 +39,10 @@ OBJECT_CHANGES: Final = 10_000
 OBJECT_CHANGE_BYTES: Final = 16 * MIB
 """Maximum total size of a watched table's retained changes. Must be the same on all nodes."""
 OBJECT_SWEEP_ROWS: Final = 1_000
-"""Maximum rows per sweep command, so that it takes only milliseconds. Must be the same on all nodes."""
+"""Maximum number of rows that one sweep command examines. Must be the same on all nodes.
+
+The limit keeps the command down to a few milliseconds.
+"""
 OBJECT_PAGE_BYTES: Final = 1 * MIB
 """Size limit for a page of rows, so that it fits in a worker's frame. The row that crosses the limit is included."""
 

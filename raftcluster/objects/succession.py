@@ -24,7 +24,10 @@ from raftcluster.objects.type_changes import Fault, faults, table_types
 
 
 def check_readable(old: Definition, new: Definition) -> None:
-    """Raise `Rejected` if a migration's new class cannot decode the old one's types, regardless of stored data."""
+    """Raise `Rejected` if a migration's new class cannot decode the value types of the old class's tables.
+
+    Only the types are compared, so the check fails even if the tables are empty.
+    """
     tables = _by_stored_name(new)
     for name, signature in _table_signatures(old.signatures).items():
         if name in tables:

@@ -101,9 +101,10 @@ class SwitchGuard:
         return proposal._replace(command=PinnedCommand(command, version, without_effect(command)), callback=on_result)
 
     def with_result_check(self, proposal: Proposal, definition: Definition, caller: bytes | None) -> Proposal:
-        """Wrap the proposal's callback to replace a result that the caller's version would misread with an error.
+        """Return the proposal with a callback that checks the result.
 
-        `definition` is the running version of the class.
+        If the caller's version would misread the result, the caller receives an error instead. `definition` is the
+        running version of the class.
         """
         request_id = proposal.id
         name = method_of(proposal.command)
@@ -130,7 +131,10 @@ class SwitchGuard:
         return proposal._replace(callback=on_result)
 
     def _last_converted(self, name: str, definition: Definition, callers_tables: Mapping[str, int]) -> int:
-        """Return the last version in which the method `name` returns values that `upgrade=` converts, or 0."""
+        """Return the last class version whose results of the method `name` contain values that `upgrade=` converts.
+
+        Returns 0 if there is no such version.
+        """
         last = 0
         for table, converted in definition.returned_tables[name].items():
             if table in callers_tables and table in self._oldest.returned_tables.get(name, ()):

@@ -66,7 +66,7 @@ class TableType:
         self.converted = max(upgrades, default=0)
         """The last version of the class whose rows an upgrade converts, or 0."""
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
-        """The types into which rows are decoded."""
+        """The encodings with which rows are decoded: that of the value type, and the old type of each upgrade."""
         # Types of stored values that need no conversion.
         self._scalars = frozenset[type]() if upgrades else self._value.scalars
         self.scalar = next((each for each in self._scalars if self._value is encoding_of(each, scope)), None)
@@ -88,7 +88,7 @@ class TableType:
         return self._keys.encoding
 
     def reader_of(self, version: int) -> Encoding:
-        """Return the encoding that decodes rows written by this class version, before any upgrade."""
+        """Return the encoding that decodes rows written by class version `version`, before any upgrade is applied."""
         return next((each.old for each in self._upgrades if version <= each.last_version), self._value)
 
     def to_key(self, key: object) -> bytes:

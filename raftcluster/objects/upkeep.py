@@ -126,7 +126,7 @@ class ObjectUpkeep(Background):
         return self._schemas().get(name)
 
     def _update_screening(self, name: str, catalog: Catalog) -> None:
-        """Pass the catalog to the object's `Screening`, so that no command is held just to read the catalog."""
+        """Pass the catalog to the object's `Screening`, which then need not hold a command in order to read it."""
         if name in self._screenings:
             self._screenings[name].note(catalog)
 

@@ -32,7 +32,7 @@ class Position(NamedTuple):
     reached: frozenset[str]
     """This node and the peers with which it has a usable link."""
     indexes: frozenset[int]
-    """The indexes of the last, last durable and last applied entries. On an idle node, all three are equal."""
+    """The set of the node's last, last durable and last applied log indexes. On an idle node, all three are equal."""
 
 
 class ControlledNode(Node):
