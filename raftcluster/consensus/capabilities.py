@@ -20,7 +20,7 @@ RunCommands = Callable[[Callable[[Value, Tables, int], Value], list[Value], Tabl
 
 
 class HasMethods(StateMachine, Protocol):
-    """A machine whose commands are lists that start with a method name, if `_has_methods` is true.
+    """A machine whose commands are lists that start with a method name. `_has_methods` must be true.
 
     Its commands can be pinned to a schema (see `pins`), and `first_uses` tells its methods apart.
     """
@@ -29,7 +29,7 @@ class HasMethods(StateMachine, Protocol):
 
 
 class TakesBatches(StateMachine, Protocol):
-    """A machine that accepts batch commands, each of which carries many calls, if `_takes_batches` is true."""
+    """A machine that accepts batch commands, each of which carries many calls. `_takes_batches` must be true."""
 
     _takes_batches: bool
 

@@ -68,7 +68,10 @@ class ClusterTime:
     """One node's estimate of cluster time. Runs on the tick thread."""
 
     def __init__(self, boot: Callable[[], float], wall: Callable[[], float], disabled: Collection[str] = ()) -> None:
-        """`boot` and `wall` return this host's clocks in milliseconds. Tests turn guards off with `disabled`."""
+        """Start without an estimate of cluster time.
+
+        `boot` and `wall` return this host's clocks in milliseconds. Tests turn guards off with `disabled`.
+        """
         self._boot = boot
         self.wall = wall
         self._disabled = frozenset(disabled)

@@ -20,7 +20,7 @@ class CopyProgress:
     """The progress of one copy. The thread that does the work updates it, and any thread may read it."""
 
     def __init__(self, member: str, clock: Callable[[], float] = time.monotonic) -> None:
-        """`member` is the name of the member at the other end."""
+        """Track a copy that has not started yet. `member` is the name of the member at the other end."""
         self.member = member
         self._clock = clock
         self._step: _Step | None = None

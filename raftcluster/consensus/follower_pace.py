@@ -59,7 +59,7 @@ class FollowerPace:
     """Tracks the appends that a leader withholds from its followers during one term. Runs on the tick thread."""
 
     def __init__(self, match_index: Callable[[str], int | None]) -> None:
-        """`match_index` returns the last index that a voter has acknowledged."""
+        """Start with nothing withheld. `match_index` returns the last index that a voter has acknowledged."""
         self._match_index = match_index
         # For each follower, the last index that a caller on that follower waited for.
         self._awaited: dict[str, int] = {}

@@ -327,7 +327,10 @@ class Guard:
                 self._block(peer, first_entry[INDEX])
 
     def _add_clocks(self, peer: str, acknowledgement: Message) -> None:
-        """Add this node's clocks to the first acknowledgment of a term, and then to at most two per heartbeat."""
+        """Add this node's clock readings to an acknowledgment, if they are due.
+
+        They are due for the first acknowledgment of a term, and then at most twice per heartbeat interval.
+        """
         term = acknowledgement["term"]
         now = self._acknowledged_at[peer]
         if term != self._clocks_sent_term or now - self._clocks_sent_at >= self._heartbeat_seconds / 2:

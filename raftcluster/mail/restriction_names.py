@@ -45,7 +45,10 @@ _ACTION: Final = re.compile(
 FINAL_RESTRICTIONS: Final = ("permit", "reject", "defer")
 """Restrictions after which Postfix ignores the rest of the list."""
 MAYBE_FINAL: Final = re.compile(r"permit_\w+|(?:reject|defer)_unauth_destination", re.IGNORECASE)
-"""Matches restrictions that may end evaluation for all mail, depending on the table's key and position."""
+"""Matches restrictions that may decide every mail that reaches them, so that the rest of the list is ignored.
+
+Whether they do depends on the key of the access table's entry, and on where the table is used.
+"""
 
 
 def is_restriction(word: str) -> bool:

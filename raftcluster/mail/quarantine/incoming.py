@@ -83,7 +83,7 @@ class Intake:
     """
 
     def __init__(self, folder: Path, job: Job) -> None:
-        """Large messages are spooled to `folder`. A failure of its disk counts as a failure of `job`."""
+        """Create an intake that spools large messages to `folder`. A disk error there counts as a failure of `job`."""
         self.folder = folder
         self.job = job
         self._messages: set[IncomingMessage] = set()

@@ -18,7 +18,10 @@ QUARANTINE_RECIPIENTS: Final = 1_000
 QUARANTINE_MESSAGE_BYTES: Final = 128 * MIB
 """Maximum size of a message. The whole message is in memory during delivery."""
 QUARANTINE_REASON_BYTES: Final = 1 * KIB
-"""Maximum length of the reason why a message is held, or why its delivery failed."""
+"""Maximum length of a `reason` or a `detail`.
+
+These record why a message is held or discarded, why the settings were changed, and how a delivery ended.
+"""
 QUARANTINE_CLAIM_SECONDS: Final = 120.0
 """Default duration of a claim for one delivery. If the node crashes, other nodes must wait until the claim expires."""
 QUARANTINE_COPY_SECONDS: Final = 30.0

@@ -80,7 +80,7 @@ QUARANTINE_REFERENCE_BYTES: Final = 1 * KIB
 QUARANTINE_MAX_SECONDS: Final = 365 * 86_400.0
 """Maximum lifetime of a held message: one year."""
 QUARANTINE_KEY_BYTES: Final = 32
-"""Minimum length of the cluster's HMAC key: that of the digest (RFC 2104, 3)."""
+"""Minimum length of the HMAC key that seals records. RFC 2104, 3 advises at least the length of the digest."""
 QUARANTINE_CLAIM_MAX_SECONDS: Final = 3_600.0
 """Maximum duration of a claim: one hour."""
 
@@ -179,7 +179,7 @@ class Content(NamedTuple):
     size: int
     """Size of the message in bytes."""
     reference: str
-    """The application's own name for the place where it stores the message."""
+    """The name under which the application stores the message. With `serve --quarantine`, it is the id in hex."""
     reason: str
     """Human-readable reason why the message is held."""
     lifetime: int
@@ -244,7 +244,7 @@ class Release(NamedTuple):
     detail: str = ""
     """The SMTP server's answer, or the error message of a failed delivery."""
     delivered_by: int = 0
-    """Token of the claim under which the message was first delivered to this recipient, or 0."""
+    """Token of the claim that moved this release to `delivered`, or 0. `claim-again` resets it to 0."""
 
 
 class HeldMessage(NamedTuple):
@@ -546,7 +546,10 @@ def _lifetime(content: Content, settings: QuarantineSettings) -> int:
 
 
 def _make_room(tables: Tables, time: int, settings: QuarantineSettings, needed: int, node: str) -> bool:
-    """Return True if a message whose row has `needed` bytes can be held, after evicting others if that is allowed."""
+    """Make room for a message whose row has `needed` bytes, and return True if it can be held.
+
+    Older messages are evicted only if the setting `when_full` allows it.
+    """
     count, size = read_usage(tables)
     if settings.when_full == "evict" and not settings.has_room(count + 1, size + needed):
         # Evict 1% at a time, so that evictions do not crowd the releases out of the audit trail.

@@ -144,7 +144,10 @@ class _Connection(LMTP):
         loop: asyncio.AbstractEventLoop,
         connections: dict[_Connection, None],
     ) -> None:
-        """`connections` holds all open connections, ordered by the start of their last transaction, oldest first."""
+        """Set up the state of a new connection.
+
+        `connections` holds all open connections, ordered by the start of their last transaction, oldest first.
+        """
         super().__init__(
             _Handler(deferrals, job),
             data_size_limit=limits.QUARANTINE_MESSAGE_BYTES,
@@ -320,7 +323,10 @@ def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> st
 
 
 def _refusal(code: str, text: str) -> str:
-    """Log why a message is permanently rejected, and return a generic reply, because bounces quote the reply."""
+    """Log why a message is permanently rejected, and return the LMTP reply.
+
+    The reply omits the details, because a bounce would quote it.
+    """
     log.warning("%s", _not_held(code, text))
     return f"{code} {'message too large' if code.startswith('552') else 'invalid address'}"
 

@@ -65,7 +65,7 @@ class StoreRoom(Background):
     def __init__(
         self, host: Host, store: MessageStore, limits_of_others: Callable[[], Mapping[str, int]] = dict
     ) -> None:
-        """`limits_of_others` returns the size limits of the other hosts, by host name."""
+        """Prepare to monitor `store`. `limits_of_others` returns the other hosts' size limits, by host name."""
         super().__init__("room", first_pause=EVICTION_SECONDS, postpone_seconds=EVICTION_SECONDS)
         self._host = host
         self._store = store

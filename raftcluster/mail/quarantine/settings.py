@@ -27,7 +27,7 @@ LONGEST_RETENTION: Final = 365 * DAY_SECONDS
 MOST_MESSAGES: Final = 1_000_000
 """Maximum value of the `messages` setting."""
 EVICT_REMEDY: Final = "`raftcluster quarantine settings when_full=evict` allows the oldest messages to be evicted"
-"""Advice that applies to the cluster's limits as well as to a host's size limit."""
+"""The advice to enable eviction. It helps both at the cluster's limits and at a host's size limit."""
 
 
 class QuarantineSettings(NamedTuple):

@@ -79,7 +79,7 @@ def discard_in_steps(quarantine: RemoteQuarantine, ids: Sequence[str], *, author
 def expiry_cutoff(quarantine: RemoteQuarantine, present: Mapping[str, Any], future: Mapping[str, Any]) -> float | None:
     """Return the cutoff of the `future` retention, in milliseconds: mail captured before that time would expire.
 
-    Returns None if the retention is not shortened, or if the first message in the list is not that old.
+    Returns None if the retention is not shortened, or if the held message with the oldest id is not that old.
     """
     if future["retention"] >= present["retention"]:
         return None

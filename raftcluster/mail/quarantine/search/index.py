@@ -48,7 +48,7 @@ from raftcluster.mail.quarantine.search.reading import (
 INDEX_ROUND_SECONDS: Final = 2.0
 """Interval at which the index catches up with the cluster, unless a search triggers that sooner."""
 INDEX_SURVEY_SECONDS: Final = 6 * 3_600.0
-"""Interval at which every entry is checked against its checksum and the cluster's record. Also done at startup."""
+"""Interval at which every entry is checked against its checksum and its record. The first check runs at startup."""
 INDEX_RETRY_SECONDS: Final = 60.0
 """Interval between rounds while the disk is full or the index keeps failing."""
 

@@ -49,7 +49,7 @@ class ReleaseOutcome(NamedTuple):
     outcome: str
     """One of `delivered`, `malware` (skipped for that reason), `failed` and `unknown`."""
     detail: str
-    """The SMTP server's answer, or the error."""
+    """The SMTP server's answer, the error message, or a note that the message was skipped as malware."""
 
 
 class AddressPattern:
