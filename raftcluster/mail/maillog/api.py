@@ -244,6 +244,8 @@ class MailLog:
                 self.settings = MailLogSettings.of(self._local.values(PREFIX))
             except Rejected as error:  # they were set by another version
                 log.error("ignoring the mail log's settings: %s", error)
+            if not self.settings.enabled:
+                self._open_error = ""
             writer = self._writer
             if writer is not None and self.settings.enabled:
                 writer.configure(self.settings)

@@ -296,6 +296,18 @@ def test_an_unreadable_folder_does_not_prevent_the_start(tmp_path: Path) -> None
     log.close()
 
 
+def test_the_alarm_of_a_log_that_cannot_be_opened_lasts_only_while_the_log_is_enabled(tmp_path: Path) -> None:
+    (tmp_path / "maillog").write_text("a file")
+    local = LocalConfig(MemoryRows())
+    log = MailLog(tmp_path / "maillog", local, FACTS)
+    assert "maillog" in log.troubles()
+    local.set("local/maillog/enabled", False)
+    assert log.troubles() == {}
+    local.set("local/maillog/enabled", True)
+    assert "maillog" in log.troubles()
+    log.close()
+
+
 def test_status_is_right_while_a_file_is_deleted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each rotation deletes the oldest file."""
     world.decided(3)
