@@ -150,7 +150,7 @@ class DataDirectory:
     def begin(cls, path: str | os.PathLike[str], unfinished: Callable[[Path], bool]) -> DataDirectory:
         """Create the directory, or open the one that an interrupted attempt left behind.
 
-        A directory counts as left behind if it has only what `create` put there, or if `unfinished` returns True for
+        A directory counts as left behind if it holds no data yet (see `_is_new`), or if `unfinished` returns True for
         it. `unfinished` is called with the lock held. Raises the same errors as `create` and `open`.
         """
         root = Path(path)
@@ -304,7 +304,7 @@ def check_version(root: Path) -> None:
 
 
 def _check_unused(root: Path) -> None:
-    """Raise `StorageRefusal` if the directory contains anything but the leftovers of an interrupted `create`."""
+    """Raise `StorageRefusal` if the directory contains anything other than `_LEFTOVER_NAMES`."""
     present = own_names(root)
     if "VERSION" in present:
         raise _exists_error(root)
@@ -315,7 +315,11 @@ def _check_unused(root: Path) -> None:
 
 
 def _is_new(root: Path) -> bool:
-    """Return True if nothing has been written since `create`, except unfinished files."""
+    """Return True if the directory holds no data yet.
+
+    Its `_FOLDERS` must be empty. It may contain only VERSION, `_LEFTOVER_NAMES` (such as node.json) and the temporary
+    files of unfinished writes.
+    """
     names = own_names(root) - _LEFTOVER_NAMES - {"VERSION"}
     return all(name.startswith(".") and name.endswith(".new") for name in names) and not any(
         entry for folder in _FOLDERS for entry in (root / folder).iterdir()

@@ -29,7 +29,7 @@ _Check = Callable[[Any], bool]
 _MAX = 2**62
 _ARRAY = (list, tuple)
 LEAST_BYTES = 24
-"""Minimum size of a packed operation, whose id alone takes 16 bytes.
+"""Minimum size of a packed operation in bytes. The operation's id alone takes 16.
 
 Without a minimum, a frame full of tiny items would tie up the leader.
 """
@@ -110,7 +110,7 @@ def _is_text(value: Any) -> bool:
 
 
 def _is_key(value: Any) -> bool:
-    """Return True for a key, or for a key's immediate successor, which is one byte longer."""
+    """Return True for a table key. One extra byte is allowed, since a range may end at a key's immediate successor."""
     return isinstance(value, bytes) and len(value) <= limits.KEY_BYTES + 1
 
 

@@ -18,9 +18,9 @@ from typing import Final
 OBSERVER_SECONDS: Final = 0.2
 """Interval between appends to an observer without callers. Observers never campaign, so they need no heartbeats."""
 QUIET_SECONDS: Final = 0.005
-"""How long after the last commit a round of appends waits, so that the commit's callers are answered first.
+"""Delay between the last commit and a round of appends, so that the commit's callers are answered first.
 
-This wait postpones a round by at most half an interval.
+This delay postpones a round by at most half an interval.
 """
 OBSERVER_ENTRIES: Final = 16
 """Number of new entries after which observers are sent an append before the interval is over.

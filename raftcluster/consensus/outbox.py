@@ -124,7 +124,7 @@ class Outbox:
     def take(self, room: int, room_bytes: int) -> dict[bytes, Pending]:
         """Return the next operations to send, by id. They stay pending, but no longer count as unsent.
 
-        Takes at most `room` operations, and stops after the one that brings their size to `room_bytes`.
+        Takes at most `room` operations, and stops once their total size has reached `room_bytes`.
         """
         taken: dict[bytes, Pending] = {}
         size = 0

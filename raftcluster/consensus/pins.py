@@ -38,7 +38,10 @@ def split_pin(commands: Sequence[Value]) -> tuple[Value, list[Value]]:
 
 
 def use_substitutes(operation: Operation, running_schema: int) -> None:
-    """Replace each command of `operation` that is pinned to another schema. A malformed pin has no effect."""
+    """Replace each command that is pinned to a schema other than `running_schema` with its substitute.
+
+    `operation` is modified in place. A malformed pin has no effect.
+    """
     commands = operation.commands
     match commands[0]:
         case [verb, list(places)] if verb == _PIN:
@@ -50,5 +53,8 @@ def use_substitutes(operation: Operation, running_schema: int) -> None:
 
 
 def switch_id(machine: str, schema: int) -> bytes:
-    """Return the id under which the result ring marks the last entry applied with this `schema` of `machine`."""
+    """Return the id of the result that marks the migration of `machine` away from `schema`.
+
+    The result ring stores it with the last entry that was applied under that schema.
+    """
     return blake2b(f"{machine}.{schema}".encode(), digest_size=ID_BYTES, person=b"switch").digest()

@@ -92,7 +92,7 @@ class Placement:
     """Reports this node's fitness to lead or, on the leader, picks a better leader. Runs on the tick thread."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, ports: PlacementPorts, *, is_arbiter: bool) -> None:
-        """Attach to `dispatcher`, which passes on messages and steps. An arbiter is never fit to lead."""
+        """Register a message handler and a step callback with `dispatcher`. An arbiter is never fit to lead."""
         self._replica = replica
         self._dispatcher = dispatcher
         self._ports = ports
@@ -142,7 +142,10 @@ class Placement:
     # Tracking of lost leaderships.
 
     def _change_holder(self, holder: str, now: float, *, is_handed_over: bool = False) -> None:
-        """Record a new leader, and count a loss for the previous one unless a manual transfer is in force."""
+        """Record `holder` as the new leader, or as the voter that was just offered the leadership.
+
+        This counts as a loss for the previous holder, unless a manual transfer is in force.
+        """
         former = self._holder
         self._holder = holder
         self._better_since = {}

@@ -63,9 +63,9 @@ class Timing:
     check_quorum: float = limits.CHECK_QUORUM_SECONDS
     """Time without an answer from a majority after which a leader steps down."""
     checkpoint: float = limits.CHECKPOINT_SECONDS
-    """Interval at which a node writes a checkpoint if one is due, and otherwise only its commit index."""
+    """Interval at which a node checks whether a checkpoint is due. If none is, it saves its commit index instead."""
     resend: float = limits.RESEND_SECONDS
-    """How long a follower waits for the result of an operation that reached the leader, before resending it."""
+    """How long a follower waits for a result before it resends an operation that the leader has received."""
     compare: float = limits.COMPARE_SECONDS
     """Interval between rounds of the table comparer."""
     quiet_checkpoint: float = limits.QUIET_CHECKPOINT_SECONDS
@@ -101,7 +101,7 @@ class Bounds:
     keep_entries: int = limits.LOG_KEEP_ENTRIES
     """Number of entries retained behind a checkpoint, even if no member is known to need them."""
     keep_bytes: int = limits.LOG_KEEP_BYTES
-    """Log size above which fewer than `keep_entries` entries are retained."""
+    """Log size above which fewer than `keep_entries` entries are retained, unless a member needs them."""
     compare_rows: int = limits.COMPARE_ROWS
     """Maximum number of rows that the table comparer scans per round."""
     hold_bytes: int = limits.LOG_HOLD_BYTES

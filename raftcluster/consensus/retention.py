@@ -35,7 +35,11 @@ class _Member:
     linked_at: float
     """When the member's last link closed, or when it became known if it has had none."""
     snapshot_index: int | None = None
-    """Index of the snapshot that this node started sending to the member. None once the member has caught up."""
+    """Index of the snapshot that this node started sending to the member, if any.
+
+    Reset to None when the member has caught up, the transfer has failed, or the log has dropped entries that the member
+    needs after the snapshot.
+    """
     is_outrun: bool = False
     """Whether the log dropped entries that the member needs in order to continue from its snapshot.
 
@@ -47,7 +51,7 @@ class Retention:
     """Tracks which entries other members need, and compacts the log accordingly. Runs on the tick thread."""
 
     def __init__(self, engine: Engine, linked: Set[str], ports: Ports) -> None:
-        """`linked` is the set in which the guard keeps the linked peers."""
+        """`linked` is the set of linked peers, which the guard shares with this object and keeps up to date."""
         self._engine = engine
         self._journal = engine.journal
         self._linked = linked

@@ -64,7 +64,7 @@ class Disagreement(NamedTuple):
     groups: list[list[str]]
     """The nodes, grouped by the contents of their rows in the range."""
     copies: list[str]
-    """Nodes that got the table from a snapshot. Recorded here because they forget that when they restart."""
+    """Nodes that got the table from a snapshot. They are listed here because a node forgets this when it restarts."""
 
 
 @dataclass(slots=True)
@@ -152,7 +152,11 @@ class TableComparer:
             self._copied = dict.fromkeys(self._replica.applier.table_names, False)
 
     def _on_compare(self, peer: str, message: Message) -> None:
-        """Handle a `compare` message: adopt the leader's findings and scan position, and reply at its index."""
+        """Handle a `compare` message: adopt the leader's findings and scan position.
+
+        The reply is sent once this node has applied the message's index. A sender that is not the leader immediately
+        gets a reply without digests.
+        """
         if peer != self._replica.engine.leader:
             # An answer without digests lets the peer's round end without waiting for this node.
             self._send(peer, {"type": "digests", "number": message["number"], "digests": None, "copied": []})
