@@ -89,7 +89,10 @@ class Candidate:
     cluster: Reach = Reach.UNTRIED
     """The result of connecting to the cluster port. `OPEN` means that something, such as a node, is listening."""
     ssh_name: str = ""
-    """The name that selects this host's ssh_config settings, such as `HostName` or `Port`. Empty if it has none."""
+    """The name that selects this host's ssh_config settings, such as `HostName` or `Port`.
+
+    Empty if `target` is passed to ssh instead.
+    """
 
     @property
     def wanted(self) -> bool:

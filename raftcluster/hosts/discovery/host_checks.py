@@ -66,7 +66,8 @@ class Checked:
     realm: str
     """The trust realm of this host's cluster.
 
-    Without a cluster, it is the realm shared by all hosts, falling back to the declared realm and then to `standalone`.
+    If this host has no cluster, it is the realm that all checked hosts share. If they share none, it is the realm that
+    the operator declared, or else `standalone`.
     """
     left_out: tuple[tuple[str, str], ...] = ()
     """The skipped hosts (the local host, past members and current members), as (name, reason) pairs."""

@@ -35,7 +35,10 @@ class Keepalived:
     """Discovery provider for keepalived. Evaluates includes and conditionals as keepalived would on this host."""
 
     def find(self, inquiry: Inquiry) -> Found:
-        """Return the peers, plus this host if its address is configured. May raise `Refusal` or `MissingPrivilege`."""
+        """Return the unicast peers, plus this host if `unicast_src_ip` is set.
+
+        Raises `Refusal` or `MissingPrivilege` if the configuration is malformed or unreadable.
+        """
         site = inquiry.site
         if site.read(CONF) is None:
             return Found(remarks=(f"there is no {CONF}",))

@@ -21,7 +21,7 @@ DEPTH: Final = 64
 CHARACTERS: Final = 16_000_000
 """Maximum total size of all files and expansions. A file counts each time it is included."""
 _MIN_LINE_CHARACTERS: Final = 50
-"""Minimum size that a line counts toward `CHARACTERS`, so that the limit also bounds the number of lines."""
+"""Each line counts as at least this long, so that `CHARACTERS` also limits the number of lines."""
 _BEFORE_COMMENT: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*"?|[^#!"\\])*')
 _CONDITION: Final = re.compile(r"@(\^?)(\S*)(.*)")
 _DEFINITION: Final = re.compile(r"\$(\w+)\s*=\s*(.*)", re.DOTALL)

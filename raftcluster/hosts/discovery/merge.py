@@ -37,7 +37,7 @@ class _Host:
     sightings: list[Sighting]
     names: list[str]
     addresses: list[str]
-    """The addresses of each sighting in turn: first those that it gives, then those resolved from its names."""
+    """The host's addresses, ordered by sighting. In each sighting, literal addresses come before resolved ones."""
 
     @property
     def reachable(self) -> list[str]:

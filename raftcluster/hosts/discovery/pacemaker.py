@@ -139,7 +139,7 @@ def known_nodes(text: str) -> list[tuple[str, str]]:
 
 
 def cmap_keys(text: str) -> dict[str, str]:
-    """Parse the output of `corosync-cmapctl`, which has `name (type) = value` in each line."""
+    """Parse the output of `corosync-cmapctl` into values by key name. Each line has the form `name (type) = value`."""
     return {found[1]: found[3].strip() for line in text.splitlines() if (found := _CMAP.match(line))}
 
 

@@ -66,7 +66,10 @@ def _has_own_route(candidate: Candidate, login: Login) -> bool:
 
 
 def _with_addresses(candidate: Candidate, route: SshRoute, lookup: NameLookup) -> Candidate:
-    """If the candidate has no address, use its ssh_config `HostName` as the target, provided that it resolves."""
+    """Return the candidate with its ssh_config `HostName` as the target, if it has no address of its own.
+
+    The candidate is returned unchanged if the `HostName` does not resolve, or resolves only to loopback addresses.
+    """
     if candidate.addresses or not is_host(route.host):
         return candidate
     found = [route.host] if is_address(route.host) else sorted(lookup.addresses(route.host), key=lambda one: ":" in one)

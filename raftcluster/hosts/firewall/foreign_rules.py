@@ -22,7 +22,7 @@ from raftcluster.hosts.firewall.verdicts import ChainVerdicts
 ChainKey = tuple[str, str, str]
 """A chain's identity: (family, table, name)."""
 _FAMILIES: Final = {"inet": {4, 6}, "ip": {4}, "ip6": {6}}
-"""The IP versions that each family filters."""
+"""The IP versions that each nftables address family filters."""
 _IPTABLES: Final = {"ip": "iptables", "ip6": "ip6tables"}
 _IPTABLES_TABLES: Final = frozenset({"filter", "mangle", "nat", "security"})
 """The tables in which iptables-nft manages an INPUT chain."""

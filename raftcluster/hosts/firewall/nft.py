@@ -85,7 +85,7 @@ class Nft:
         return {"ruleset": self.digest(orphan), "terse": True}
 
     def node_tables(self, port: int) -> list[str]:
-        """Return the names of the tables that nodes on this host created for `port`."""
+        """Return the names of the node tables on this host that block or may block `port`."""
         return [each.table for each in obstacles(self.ruleset(), port) if is_node_table(each.table)]
 
     def remove_table(self, node_id: str, port: int, before: Mapping[str, Any]) -> tuple[str, bool]:

@@ -43,7 +43,7 @@ FILE: Final = "firewall.json"
 LINKS: Final = 4
 """Maximum number of observed connection addresses to remember per member."""
 NAMES_SECONDS: Final = 60.0
-"""How long name lookups are cached, and thus how long a node that has moved may wait to be admitted."""
+"""How long name lookups are cached. A node whose name resolves to a new address may wait this long to be admitted."""
 ADDRESSES: Final = 16
 """Maximum number of addresses admitted for one host name."""
 
@@ -73,7 +73,7 @@ class WantedRules:
     listed: frozenset[str] = frozenset()
     """Hosts that may ask to join with the shared secret."""
     joined_from: Mapping[str, Iterable[str]] = field(default_factory=dict)
-    """The addresses listed in each member's invitation, by node id, for as long as the cluster keeps the invitation."""
+    """The addresses in the last invitation that each member used, by node id, while the cluster still has it."""
 
 
 class FirewallReconciler(Background):

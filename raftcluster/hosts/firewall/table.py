@@ -27,7 +27,7 @@ PREFIX: Final = "raftcluster_"
 PRIORITY: Final = -10
 """Hook priority of our chain. It runs before the usual filter chains (0), so they never count packets that we drop."""
 SLACK_SECONDS: Final = 5
-"""Tolerance when comparing element timeouts, which the kernel counts down."""
+"""Tolerance when comparing the timeouts of set elements. It is needed because the kernel counts them down."""
 _SETS: Final = ("members4", "invited4", "members6", "invited6")
 _VOLATILE: Final = ("handle", "elem", "packets", "bytes", "index")
 

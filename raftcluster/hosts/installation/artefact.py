@@ -233,7 +233,7 @@ def build(folder: Path) -> Artefact:
 def given_or_built(given: Path | None, folder: Path) -> Artefact:
     """Return the artifact to install: the one at `given`, or else the one that raftcluster is running from.
 
-    If there is neither, a new one is built in `folder`.
+    If neither is available, a new artifact is built in `folder`.
     """
     source = given or installed_from()
     return read(source) if source is not None else build(folder)

@@ -16,7 +16,10 @@ class CatchUpDeadline:
     """A deadline that resets whenever a snapshot transfer makes progress or a member's replication lag shrinks."""
 
     def __init__(self, seconds: float, say: Callable[[str, str], None]) -> None:
-        """Allow `seconds` without progress. `say` is called with a member's name and a progress message."""
+        """Create a deadline that passes after `seconds` without progress.
+
+        `say` is called with a member's name and a progress message.
+        """
         self._seconds = seconds
         self._say = say
         self._advanced_at = time.monotonic()

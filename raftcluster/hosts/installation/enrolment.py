@@ -151,9 +151,10 @@ def _init_command(candidate: Candidate, name: str, cluster: NewCluster) -> Enrol
 def _invite(
     rollout: Rollout, works: Sequence[Work], candidates: Mapping[str, Candidate], member: MemberCommand
 ) -> dict[str, Enrolment]:
-    """Invite each host that is not a node yet.
+    """Invite each host that still has to become a node, and return the `join` commands by host name.
 
-    If a host's join was interrupted after the cluster had admitted it, the invitation replaces that member.
+    If a host's join was interrupted after the cluster had admitted it, the invitation replaces that member. A host
+    whose invitation fails is omitted, and the error is stored in its `Work.error`.
     """
     entries = {}
     interrupted = any(each.found.joining for each in works)

@@ -33,7 +33,7 @@ class Software:
     directory: str = ""
     """The data directory of the node for which the push installed raftcluster."""
     made: Sequence[str] = ()
-    """The items that the push created, as opposed to those that already existed."""
+    """The lines of the file `PREFIX/before`. They name the items that did not exist until the push created them."""
     package: bool = False
     """Whether raftcluster was installed from the Debian package."""
 

@@ -99,7 +99,7 @@ class Work:
     error: RaftclusterError | None = None
     undone: bool = False
     status: dict[str, Any] = field(default_factory=dict)
-    """The latest status of the host's node."""
+    """The node's status as of the `VERIFY` step. Empty until that step has succeeded."""
 
     @property
     def name(self) -> str:

@@ -24,7 +24,7 @@ ENTER_SECONDS: Final = 180.0
 ATTEMPTS: Final = 60
 """Maximum number of status polls, 0.3 s apart, while waiting for a node to have a leader."""
 COMMAND: Final = 'program=$1; shift; [ -x "$program" ] || program=raftcluster; exec "$program" "$@"'
-"""Shell snippet that runs the pushed `raftcluster`, or the one in PATH if it was installed some other way."""
+"""Shell snippet that runs the `raftcluster` installed by a push, or else the one in PATH."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class InstalledState:
     """The path of the running node's Python interpreter, or "" if no node is running."""
     systemd: bool = False
     foreign: str = ""
-    """The path of our systemd unit file, if it exists but was not written by a push."""
+    """The path of raftcluster's systemd unit file, if it exists although no push has touched this host."""
     joining: str = ""
     """The node id of an interrupted join, if any.
 
@@ -142,7 +142,10 @@ class TargetHost:
         self._run_as_root(["sh", "-c", self.place.files()["uninstall"], "sh"])
 
     def command(self, *words: str) -> Any:
-        """Run `raftcluster WORDS... --json` on the host and return the result. Errors are raised as `PushFailed`."""
+        """Run `raftcluster WORDS... --json` on the host and return the parsed output.
+
+        Raises `PushFailed` if the command fails or prints no JSON, and propagates errors from `Shell.run`.
+        """
         words = (self.place.program, "-C", self.place.directory, *words, "--json")
         return self._from_json(self._run_as_root(["sh", "-c", COMMAND, "sh", *words], seconds=COMMAND_SECONDS))
 

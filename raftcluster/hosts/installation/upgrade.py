@@ -18,7 +18,7 @@ from raftcluster.hosts.installation.catch_up_deadline import TRAILS, CatchUpDead
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
 
 READY_SECONDS: Final = 90.0
-"""Timeout for a node to connect to all others, and for a node that is catching up to make progress."""
+"""How long to wait for the cluster to become healthy. The timer restarts whenever a lagging node makes progress."""
 PAUSE_SECONDS: Final = 0.5
 
 Statuses = Mapping[str, Mapping[str, Any]]

@@ -167,7 +167,10 @@ def _unknown(text: str = "not checked: cannot log in") -> Finding:
 
 
 def _presented_keys(host: CheckedHost, login: Login) -> str:
-    """Return the host's key fingerprints for the operator to verify, or "" unless its key is unknown or changed."""
+    """Return the host's key fingerprints, for the operator to verify.
+
+    Returns "" unless the login failed because the host's key is unknown or has changed.
+    """
     failure = host.failure.failure if isinstance(host.failure, SshFailed) else None
     if failure not in (Failure.KEY_UNKNOWN, Failure.KEY_CHANGED):
         return ""
@@ -331,7 +334,10 @@ def _install(facts: HostFacts, packages: str) -> str:
 def _port_hosts(
     hosts: Sequence[CheckedHost], shell: Callable[[Candidate], Shell], here: HostFacts | None, port: int
 ) -> list[PortHost]:
-    """Return the participants in the port tests: the hosts that have Python, plus the local host."""
+    """Return the participants in the port tests: the hosts that have Python, plus the local host.
+
+    The list is empty if none of `hosts` has Python.
+    """
     able = [(each.name, each.candidate, python) for each in hosts if (python := _any_python(each.facts))]
     own = here.host if here is not None else platform.node()
     names = [name for name, _, _ in able]

@@ -105,7 +105,7 @@ class PortResults:
     taken: frozenset[str]
     """Hosts on which the port is already in use."""
     closed: dict[str, str]
-    """The reason why no connection to a host was attempted, by host name."""
+    """The reason why each host with `PortHost.closed` set was not contacted, by host name."""
 
 
 def connect_all(hosts: Sequence[PortHost]) -> PortResults:

@@ -26,7 +26,7 @@ from raftcluster.hosts.script_files import read_script
 
 STANDALONE: Final = "standalone"
 UNREADABLE: Final = "unreadable"
-"""What the script prints for a keytab that the account may not read, or that is empty or in an unknown format."""
+"""The value that the script prints if the keytab is empty, in an unknown format, or not readable by the account."""
 GREETING: Final = "raftcluster-probe 1"
 PYTHON: Final = (3, 11)
 """The oldest supported Python version."""

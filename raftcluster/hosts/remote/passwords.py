@@ -113,7 +113,10 @@ class Sudo:
         return self._shell.start(command)
 
     def _find_access(self) -> tuple[list[str], str]:
-        """Return the command prefix that gains root, and the input that sudo consumes before the command's own."""
+        """Return the command prefix for running a command as root, and the text to prepend to its standard input.
+
+        The text is the password if sudo asks for one, and is empty otherwise.
+        """
         kind = self._shell.run(["sh", "-s"], _ACCESS).out.strip()
         if kind == "root":
             return [], ""

@@ -106,7 +106,7 @@ class SshRoute:
     host: str
     port: int
     known_hosts: Path
-    """The file to which ssh itself would add a key."""
+    """The known_hosts file to which ssh would add the host's key."""
     key_alias: str = ""
     has_proxy: bool = False
     """Whether the connection goes through a jump host or a `ProxyCommand`."""

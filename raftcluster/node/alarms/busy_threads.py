@@ -21,7 +21,10 @@ BUSY_SHARE: Final = 0.8
 """Share of the process's CPU time at which the application's threads are suspected of starving the node."""
 PROBES: Final = 8
 LONG_WAIT_SECONDS: Final = 0.01
-"""Average wait for the GIL at which the node counts as starved. A single busy thread causes half this wait."""
+"""Average wait for the GIL at which the node counts as starved. A single busy thread causes half this wait.
+
+It is also the CPU time that a thread must use between two polls to count as busy.
+"""
 REMEMBERED_SECONDS: Final = 60.0
 
 log = logging.getLogger("raftcluster.node")

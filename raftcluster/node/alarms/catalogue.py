@@ -70,7 +70,7 @@ class AlarmKind:
 
     @property
     def is_reserved(self) -> bool:
-        """True if members react to this alarm code, in which case an application's extension must not raise it."""
+        """True if members react to this alarm code. An application's extension must not raise such an alarm."""
         return self.is_measured or self.is_shared or self.level == "critical"
 
 
