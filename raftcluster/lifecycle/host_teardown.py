@@ -1,9 +1,9 @@
 """Teardown of a single host from outside its node's process, for `raftcluster destroy`.
 
-`tear_down` is `--this-host`: the data directory is marked, and then `destruction.finish` removes it, as in the
+`tear_down` implements `--this-host`. The data directory is marked, and then `destruction.finish` removes it, as in the
 destruction of a cluster. A running node marks the directory itself (`ClusterDestruction.destroy_this_host`). No
-tombstone is written and no member is told, so no other host is affected. `finish_destruction` serves a repeated
-`destroy` of the whole cluster.
+tombstone is written and no member is notified, so no other host is affected. `finish_destruction` handles the case that
+`destroy` is run again after the whole cluster was destroyed.
 
 The teardown may delete the installed software itself, so nothing is imported inside the functions.
 """
@@ -44,7 +44,7 @@ from raftcluster.transport import sockets
 
 
 class LocalNode(NamedTuple):
-    """What the files of this host say about its node, or about the remains of one."""
+    """A description of this host's node, or of what is left of it, based on the host's files."""
 
     name: str
     cluster: str
@@ -57,7 +57,10 @@ class LocalNode(NamedTuple):
 
 
 def describe(path: Path) -> LocalNode | None:
-    """Describe the node in `path`, or return None if nothing of a node is left. Raises like `find_node`."""
+    """Describe the node in `path`, or return None if nothing of a node is left.
+
+    Raises the same errors as `find_node`.
+    """
     node = find_node(path)
     if node is None:
         return None
@@ -88,10 +91,10 @@ def plan(path: Path, *, keep_software: bool) -> list[str]:
 def tear_down(
     path: Path, confirm: str, ask_node: Callable[[], str], *, keep_software: bool, reason: str, author: str
 ) -> str:
-    """Remove what is left of the node in `path`, and return the id of the event that records it, or "" if none does.
+    """Remove what is left of the node in `path`. Return the id of the teardown's event, or "" if there is no event.
 
-    `ask_node` calls `teardown.destroy_this_host` on the node, in case it is running. Idempotent. An interrupted
-    teardown is finished without looking at `confirm`, since it cannot be undone.
+    `ask_node` must call `teardown.destroy_this_host` on the node, which may be running. This function is idempotent. An
+    interrupted teardown is finished without checking `confirm`, since it cannot be undone.
 
     Raises:
         Rejected: The node is a working member, or `confirm` is not the name of its cluster.
@@ -126,9 +129,10 @@ class PastDestruction(NamedTuple):
 
 
 def finish_destruction(path: Path, confirm: str | None) -> PastDestruction | None:
-    """If this host has the tombstone of its latest cluster, finish any teardown that is left, and return the record.
+    """If this host has archived its cluster's tombstone, finish the host's teardown, and describe the destruction.
 
-    Returns None if there is no such tombstone, if `confirm` names another cluster, or if the node is still running.
+    Returns None if there is no such tombstone, if `confirm` names another cluster, or if the node is running and has
+    not begun its teardown.
     """
     data = _own_tombstone(path)
     if data is None:
@@ -155,7 +159,10 @@ def applied_event(path: Path, tombstone: bytes) -> str:
 
 
 def _own_tombstone(path: Path) -> bytes | None:
-    """Return the archived tombstone of the node's cluster or, without a node, that of the host's latest cluster."""
+    """Return the archived tombstone of the node's cluster, or None if there is none or it cannot be read.
+
+    If the host no longer has a node, use the cluster whose node was torn down last.
+    """
     with suppress(RaftclusterError, OSError):  # The caller's next step reports what is wrong with the directory.
         kept = Archive(archive(path))
         node = find_node(path)
@@ -166,7 +173,10 @@ def _own_tombstone(path: Path) -> bytes | None:
 
 
 def remedy_without_node(path: Path, usual: str) -> str:
-    """Return the remedy for a `destroy` that no node answered. `usual` is the remedy for any such command."""
+    """Return the remedy for a `destroy` that failed because no node is running.
+
+    `usual` is the generic remedy of that error. It is extended or replaced depending on what is left in `path`.
+    """
     with suppress(RaftclusterError):
         if knows_removal(path):
             return f"this host was removed from its cluster; to delete its node, run {this_host_command(path)}"
@@ -182,12 +192,15 @@ def _has_tables(path: Path) -> bool:
 
 
 def is_software_left(path: Path) -> bool:
-    """Return True if a finished teardown still waits for root to remove the installed software."""
+    """Return True if root still has to remove the installed software. Call this only after `tear_down` has returned."""
     return cleanup.is_marked(path)
 
 
 def call_if_running(path: Path, call: Callable[[], str]) -> str:
-    """Return the result of a call to the node in `path`, or "" if the node is stopped or is just stopping."""
+    """Return the result of `call`, a request to the node in `path`, or "" if that node is stopped or stopping.
+
+    A stopping node is given time to exit. Raises `StorageRefusal` if its process still holds the lock after that.
+    """
     try:
         return call()
     except NodeTooOld as error:
@@ -273,7 +286,10 @@ def _tear_down_stopped(path: Path, confirm: str, keep_software: bool, reason: st
 
 
 def _check_not_forming(directory: DataDirectory) -> None:
-    """Raise `StorageRefusal` if `serve` is waiting for the hosts on its roster, which it does without the lock."""
+    """Raise `StorageRefusal` if `serve` is waiting for the hosts on its roster.
+
+    It does not hold the directory's lock while it waits, so this checks its control socket.
+    """
     with suppress(OSError):  # The path may be too long for a socket.
         if sockets.is_listened_at(os.fspath(directory.control_socket)):
             text = f"a process in {directory.path} is waiting to form or join a cluster"

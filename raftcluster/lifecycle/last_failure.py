@@ -26,7 +26,7 @@ class LastFailure(NamedTuple):
     message: str
     remedy: str
     corrupt_folder: str
-    """If stored data was corrupt, the name of its folder in the data directory."""
+    """Name of the data directory's folder that holds corrupt data, or "" if the error was not `CorruptData`."""
 
 
 @contextmanager

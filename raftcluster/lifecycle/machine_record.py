@@ -101,7 +101,7 @@ def write(directory: DataDirectory, record: MachineRecord) -> None:
 
 
 def checkpoint_schemas(directory: DataDirectory, store: LmdbTableStore) -> dict[str, int]:
-    """Return the schema versions with which the checkpoint was written, with 0 where only the name is known."""
+    """Return the schema version of each machine that wrote the checkpoint. An unknown version is given as 0."""
     record = read(directory) or _inferred(store, [])
     anchor = store.anchor()
     if record.former is not None and anchor is not None and record.position[:1] == [anchor[0]]:

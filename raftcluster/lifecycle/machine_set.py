@@ -63,14 +63,17 @@ class MachineSet:
         self.gated_features = sorted({feature for each in built_in for feature in each.features.additions})
         """The features that the core and the extensions support."""
         self.default_features = sorted({feature for each in built_in for feature in each.features.by_default})
-        """The features of the core and the extensions that are enabled by default, without `enable_feature`."""
+        """The features of the core and the extensions that are enabled by default, without `enable_feature`.
+
+        If a replicated class is being migrated to a new version, the list also has `PINS_FEATURE`.
+        """
         self.embedded = [each.name for each in embedders]
         """The names of the state machines that `watch` monitors.
 
         These are the application's machines, and any machine of an extension that is not a `GatedMachine`.
         """
         self.perishables = [each for each in extensions if isinstance(each, Perishable)]
-        """The extensions with expiring data, which limit how far one host's clock may move cluster time ahead."""
+        """The extensions whose data expires. They limit how far one host's clock may move cluster time ahead."""
         self.watch = MachineWatch()
         self.migrations = [each for each in embedders if isinstance(each, Migration)]
         if any(has_methods(each.old) and each.new is not None for each in self.migrations):

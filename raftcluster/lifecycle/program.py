@@ -66,7 +66,10 @@ def _instance(given: object) -> Extension:
 
 
 def _check_lists(extension: Extension) -> None:
-    """Reject a single item in place of a list, and also a generator, which would be empty when read a second time."""
+    """Raise `Rejected` unless each attribute in `_LISTS` is a collection of items of the right class.
+
+    A generator is rejected too, because it would be empty when read a second time.
+    """
     for attribute, kind in _LISTS.items():
         items = getattr(extension, attribute)
         is_list = isinstance(items, Iterable) and not isinstance(items, str | Iterator)

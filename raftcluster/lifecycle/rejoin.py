@@ -201,7 +201,10 @@ def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> d
 
 
 def _check_exchangeable(directory: DataDirectory, old: Mapping[str, Any], staying: Collection[str]) -> None:
-    """Check up front for problems that would block step 3, because by then the member has already been removed."""
+    """Raise an error now for any problem that would block step 3.
+
+    By that step the cluster has already removed the member, so it would be too late to refuse.
+    """
     if old.get("firewall"):
         Nft().ruleset()
     for entry in _member_data(directory.path, staying):
@@ -286,7 +289,7 @@ def _advise(failure: RaftclusterError, step: Step, name: str) -> None:
 
 
 def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: Mapping[str, Any]) -> None:
-    """If the directory has damage that a rejoin cannot fix, replace the remedy of `failure` with that of `status`."""
+    """If the directory has damage that a rejoin cannot fix, give `failure` the remedy that `status` would show."""
     with suppress(RaftclusterError):
         examination = examine(directory)
         step = step_instead_of_start(directory, old, examination) if examination.faults else None

@@ -24,7 +24,7 @@ from raftcluster.storage.directory import DESTROYED
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
 TEARDOWN_SECONDS: Final = 90.0
-"""Timeout for the teardown, which takes a few seconds, or ten if a member is down."""
+"""Timeout in seconds for the teardown. It normally takes a few seconds, or about ten if a member is down."""
 ABSENT_SECONDS: Final = 5.0
 """How long a node may be gone before its teardown counts as interrupted. systemd restarts it sooner."""
 STOP_SECONDS: Final = 15.0
@@ -76,7 +76,7 @@ def _unfinished(reason: str, directory: Path, remedy: str) -> InProgress:
 
 
 def wait_until_unlocked(directory: Path) -> None:
-    """Wait for a node that is stopping to unlock its directory. On timeout, just return."""
+    """Wait until a stopping node has unlocked its directory. A timeout is not an error."""
     end = time.monotonic() + (TEARDOWN_SECONDS if exists(directory / MARKER) else STOP_SECONDS)
     while lock_holder(directory) and time.monotonic() < end:
         threading.Event().wait(POLL_SECONDS)
@@ -105,7 +105,10 @@ def wait_until_removed(directory: Path) -> bool:
 
 
 def _is_wiped(directory: Path) -> bool:
-    """Return True if at most the teardown marker and the tombstone archive are left, so the software can be removed."""
+    """Return True if the directory has nothing of the node except the teardown marker and the tombstone archive.
+
+    The installed software can be removed from then on.
+    """
     try:
         return own_names(directory) <= {MARKER, DESTROYED}
     except FileNotFoundError:

@@ -60,7 +60,7 @@ POLL_INTERVAL = 0.05
 FEATURE_TIMEOUT = 1.0
 """Default seconds to wait for a feature to be enabled. Running members report it within tens of milliseconds."""
 CATCH_UP_TIMEOUT = 2.0
-"""Seconds to wait for the leader to confirm that a command has nothing left to do."""
+"""Timeout in seconds for the linearizable read that confirms that a requested change has already been made."""
 MEMBER_CHANGE_TIMEOUT = 15.0
 """Default seconds to wait for a membership change.
 
@@ -243,9 +243,10 @@ class Members:
         return view.named(old) is None and view.named(new) is not None
 
     def _latest_view(self) -> ClusterView:
-        """Return the tables with every committed change, or raise `TryAgain` if there is no quorum.
+        """Return a linearizable view of the tables, or raise `TryAgain` if there is no quorum.
 
-        A node that lags or is cut off must not report that the work is already done, since it may have been undone.
+        Use this before reporting that a change has already been made. A node that lags or is cut off may not have seen
+        that the change was undone.
         """
         try:
             return self._host.query(MACHINE, ClusterView.read, consistency="linearizable", deadline=CATCH_UP_TIMEOUT)
@@ -402,7 +403,10 @@ class Members:
     ainvite = twin(invite)
 
     def _check_invitation(self, name: str, ttl_s: float, author: str, reason: str) -> None:
-        """Raise the error with which the cluster would reject an invitation, before anything else is changed for it."""
+        """Raise `Rejected` if the cluster would refuse the invitation's name, note or lifetime, or has too many tokens.
+
+        Callers check this first, so that they do not remove a member or enable a feature in vain.
+        """
         check_name(name)
         check_note(author, reason)
         if not 0 < ttl_s <= MAX_TOKEN_LIFETIME:
@@ -593,7 +597,10 @@ class Members:
                     administer(self._host, ["revoke", token.token_id], author, reason)
 
     def _renew_without_this_node(self, author: str, reason: str) -> None:
-        """Start the generation that this node's removal needs, if any, since it cannot wait for one afterward."""
+        """Start the generation that this node's own removal needs, if any.
+
+        This comes first, because a removed node has no links, and so could not wait for the generation.
+        """
         me = self._host.id
         if not weakens_chain(read(self._host), me):
             return
@@ -858,7 +865,10 @@ def check_note(author: str, reason: str) -> None:
 
 @contextmanager
 def committed(change: str) -> Iterator[None]:
-    """Run the steps that follow the commit of `change`. An error from them must not claim that nothing was applied."""
+    """Wrap the steps that follow the commit of `change`, converting `Unavailable` into `InProgress`.
+
+    `Unavailable` would wrongly tell the caller that nothing was applied.
+    """
     try:
         yield
     except InProgress:

@@ -1,7 +1,7 @@
-"""Tells the temporary refusals of membership commands from final ones.
+"""Classification of the refusals of membership commands as temporary or final.
 
-The log stores only a rejection's code and text, and those never change. So a rejection from `apply` or from another
-member arrives as a plain `Rejected`, and is classified by its code afterward.
+The log stores only a rejection's code and text, and both must stay as they are. So a rejection from `apply` or from
+another member arrives as a plain `Rejected`, and is classified by its code afterward.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _CODES: Final = frozenset(
 
 
 def try_again(code: str, message: str, *, subject: str = "", remedy: str = "") -> TryAgain:
-    """Return a `TryAgain` error with the given stable `code`, for a check outside `apply`."""
+    """Return a `TryAgain` error with the given stable `code`. For use outside `apply`."""
     error = TryAgain(message, subject=subject, remedy=remedy)
     error.code = code
     return error

@@ -35,8 +35,9 @@ def record_address(
     propose: Callable[[Value], object],
     locate: Callable[[Member], Address],
 ) -> None:
-    """Record `address` for a member. `locate` returns where this node knows a member to be, whatever the tables say.
+    """Record `address` for the member `node_id`, first moving aside another member that is still recorded there.
 
+    `locate` returns a member's actual address as far as this node knows, which may differ from the one in the tables.
     Raises `Rejected` if the address belongs to another member that is not known to have moved.
     """
     members = read().live()

@@ -170,7 +170,10 @@ def _amend(tables: WritableClusterTables, time: int, txid: str, candidate: str) 
 
 
 def start_amendment(tables: WritableClusterTables, txid: str, wanted: dict[str, bytes]) -> int:
-    """Start an amendment that names the `wanted` voters, replacing any in progress, and return its number."""
+    """Start an amendment that names the `wanted` voters, and return its sequence number.
+
+    It replaces any amendment that is in progress.
+    """
     active = tables.active()
     head = tables.head()
     assert active is not None and head is not None, "there was a genesis"

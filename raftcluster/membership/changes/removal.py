@@ -175,7 +175,10 @@ def is_renewal_urgent(view: ClusterView) -> bool:
 
 
 def removal_stage(view: ClusterView, node_id: str) -> Literal["removing", "renewing", "complete"]:
-    """Return the stage of a removal that has begun. While "renewing", it waits for a generation without the member."""
+    """Return the stage of a removal that has begun.
+
+    "renewing" means that the removal is waiting for a certificate generation without the member.
+    """
     if node_id in view.live():
         return "renewing" if _is_excluded(view, node_id) else "removing"
     return "renewing" if weakens_chain(view, node_id) else "complete"

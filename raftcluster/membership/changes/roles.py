@@ -86,9 +86,10 @@ def check_change(view: ClusterView, quorum: Quorum, member: Member, role: str) -
 
 
 def is_temporary(refusal: Rejected, view: ClusterView) -> bool:
-    """Return True if a role change, proposed based on `view`, was refused only because of a step in progress.
+    """Return True if a role change was refused only because another step is in progress.
 
-    Such a step is a pending generation, or the amendment that names a newly promoted member.
+    Such a step is a pending generation, or the amendment that names a newly promoted member. `view` is the view on
+    which the proposal was based.
     """
     if refusal.code == "endorsement-needed":
         voters = [node_id for node_id, member in view.members.items() if member.role in ("voter", "learner")]
@@ -110,7 +111,7 @@ def _invite_observer(
     life_s: int,
     addresses: list[Value],
 ) -> Value:
-    """Store the public half of a token with which a host joins as an observer. Returns its expiry in cluster time."""
+    """Store the public half of an observer's join token, and return the token's expiry in cluster time."""
     expires = store_invitation(tables, time, token_id, public_key, name, life_s, addresses)
     # Drop the ids of deleted invitations here, so that the list does not keep growing.
     remembered = {other_id for other_id in tables.observer_tokens() if tables.invitation(other_id) is not None}

@@ -59,7 +59,10 @@ class TriedAddresses(NamedTuple):
 
 @contextmanager
 def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) -> Iterator[Callable[[Value], None]]:
-    """Listen on the node's future address, and yield a function that answers the member's list of addresses."""
+    """Run the joiner's side of the trial, listening on the node's future address in the meantime.
+
+    Yields a handler for the member's `addresses` message. The handler tries each address, and sends back the findings.
+    """
     try:
         listener = sockets.listen(listen)  # The kernel completes connections without an accept.
     except Refusal as error:
@@ -83,9 +86,10 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
 def as_member(
     stream: Stream, members: Sequence[Member], name: str, advertised: Address, reached: Address
 ) -> TriedAddresses:
-    """Try the addresses of `members` and of the joiner `name`, which connected to this node at `reached`.
+    """Run the member's side of the trial: have the joiner try the addresses of `members`, then try the joiner's.
 
-    Stream errors propagate to the caller.
+    `name` is the joiner's name, and `reached` is the address at which it reached this node. Stream errors propagate to
+    the caller.
     """
     check_address(*advertised)
     # An observer that is down, or whose name is unknown to the joiner, must neither delay nor prevent the join.

@@ -58,7 +58,7 @@ ABSENT_REASON: Final = "a host joins while another one that has joined is not ru
 READMISSION_REASON: Final = "it has slept through a generation"
 
 KEY_REFUSAL_RETENTION: Final = 60.0
-"""Seconds for which a refused key is remembered. The refused node retries every few seconds."""
+"""Seconds for which `with_unknown_key` lists a member after a refusal. A refused node retries every few seconds."""
 
 
 class Admission:
@@ -80,10 +80,10 @@ class Admission:
         """Connect to the rest of the node through callbacks.
 
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
-        a tombstone, and `form(stream, nonce, question)` answers an empty host. `members()` returns the API used to
-        remove a member that rejoins. `linked()` returns the members that are up, and `catching_up()` those among them
-        that are still receiving the cluster's data. `is_down(node_id)` is true for a member that has had no link for
-        longer than a restart takes.
+        a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
+        returns the API used to remove a member that rejoins. `linked()` returns the members that are up, and
+        `catching_up()` those among them that are still receiving the cluster's data. `is_down(node_id)` is true for a
+        member that has had no link for longer than a restart takes.
         """
         self._linked = linked
         self._is_down = is_down
@@ -605,14 +605,17 @@ def _progress(stream: Stream) -> Progress:
 
 
 def _is_named(link: ManifestLink, since: Value) -> bool:
-    """Return True if `since` is the number of this link, or the hash of its root."""
+    """Return True if `since` is the sequence number of `link`, or the hash of its root."""
     if isinstance(since, int):
         return link.content().sequence == since
     return bool(link.root) and certificate_hash(link.root) == since
 
 
 def _proven(proofs: list[Value], message: bytes) -> list[bytes]:
-    """Return the fingerprints of the keys that signed `message`. Malformed or invalid proofs are skipped."""
+    """Return the fingerprints of the keys that signed `message`.
+
+    Only the last `MAX_PROVEN_KEYS` proofs are checked. Malformed or invalid ones are skipped.
+    """
     pins = []
     for proof in proofs[-protocol.MAX_PROVEN_KEYS :]:
         if not isinstance(proof, list) or len(proof) != 2 or not all(isinstance(part, bytes) for part in proof):

@@ -92,7 +92,7 @@ REQUEST_CONTEXT: Final = "raftcluster-request-v1"
 BUNDLE: Final = "bundle"
 ROOT: Final = "root.pem"
 BY_FILE: Final = "files"
-"""Placeholder for the token id in the directory of a node that joins through files."""
+"""Stands in for the token id in join.json when a node joins through files, and so has no token."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,7 +298,10 @@ def _greeting(address: Address, origin: str) -> dict[str, Any]:
 def _proven_root(
     address: Address, origin: str, root: bytes, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]
 ) -> bytes:
-    """Return `root`, presented by the host at `address`, after verifying that it is the token's or a successor."""
+    """Verify that `root` is the token's root or a successor of it, and return it.
+
+    `root` is the one that the host at `address` presented.
+    """
     root_hash = certificate_hash(root)
     where = sockets.text(address)
     if root_hash == token.root_hash:

@@ -1,7 +1,8 @@
-"""The rule that no host joins while a voter is down.
+"""The rule that no new host joins while a voter is down.
 
-A joining host needs a new certificate generation, and every voter must request its certificate in it. Going on without
-a voter would cost that voter its vote and its links, so the generation is aborted instead.
+A joining host needs a new certificate generation, in which every voter must request a certificate. A voter that was
+left out would lose its vote and its links, so the generation is aborted instead. The rule does not apply to a member
+that rejoins.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from raftcluster.membership.temporary import try_again
 
 
 def refusal_for_missing_voters(view: ClusterView, me: str, is_down: Callable[[str], bool]) -> TryAgain | None:
-    """Return the refusal for a joining host, or None if no voter that its generation would wait for `is_down`.
+    """Return the refusal for a joining host if a voter is down, or else None.
 
-    `me` is this node's name. The refusal has the same code as that for a generation that was aborted.
+    Voters that are asleep are ignored, because the joiner's generation would not wait for them. `me` is this node's
+    name. The refusal has the code `aborted`, as if the generation had been started and aborted.
     """
     voters = [member for member in view.live().values() if member.role == "voter" and not member.asleep_since]
     names = ", ".join(sorted(member.name for member in voters if is_down(member.node_id)))

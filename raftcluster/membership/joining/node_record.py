@@ -11,7 +11,10 @@ from raftcluster.transport.ports import Address
 REJOINED: Final = "rejoined"
 """Field of node.json that is present only on a member created by `rejoin`. Such a member starts from a snapshot."""
 JOINED_WITH: Final = "joined_with"
-"""Field of node.json with the token's id and the arguments of the `join` that created it, to recognize a repetition."""
+"""Field of node.json with the token id and the other arguments of the `join` that created the node.
+
+It is used to recognize a retry of a `join` or `rejoin` that has already succeeded.
+"""
 TWO_HOSTS: Final = "two_hosts"
 """Field of node.json that is present only on the founder of a cluster that is meant to have two voters."""
 

@@ -147,7 +147,8 @@ class ReadmissionClient:
     def _removal_checked(self, newest: Manifest, is_leaving: bool) -> Iterator[None]:
         """Convert an authenticated peer's "removed" refusal into `Removed`, if a second source confirms it.
 
-        That source is the manifest chain, or this node's own log if it `is_leaving`.
+        That source is the `newest` manifest or, if `is_leaving` is true, this node's own tables. An unconfirmed refusal
+        becomes `Unavailable`.
         """
         try:
             yield
@@ -194,5 +195,8 @@ class ReadmissionClient:
 
 
 def _extended(before: list[ManifestLink], known: ManifestLink, links: Sequence[ManifestLink]) -> list[ManifestLink]:
-    """Return the stored chain `before` with the `links` after `known` appended, so that its oldest links are kept."""
+    """Return the stored chain `before`, extended by the `links` that follow its last link, `known`.
+
+    Extending the stored chain instead of replacing it preserves its oldest links.
+    """
     return [*before[:-1], *manifest_chain.after(links, known)]

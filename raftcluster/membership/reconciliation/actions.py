@@ -57,7 +57,7 @@ class NodeState:
     changing: bool = False
     """True while a change of voters is uncommitted, so that the next leader might not have it."""
     caught_up: Collection[str] = ()
-    """Learners that have all but the newest log entries."""
+    """Learners that have all committed log entries, except those still in flight to them."""
     spare: bytes = b""
     """Certificate request for this node's spare key, if it has a spare key that no certificate uses yet."""
     signed: bool = False
@@ -176,7 +176,7 @@ class DeleteGenerations(Action):
 
 
 class RequestReadmission(Action):
-    """Fetch the public chain from the peers, and a certificate if this node has missed a generation."""
+    """Fetch the manifest chain from the peers, and request a certificate if this node has missed a generation."""
 
 
 # ---- voters

@@ -190,7 +190,10 @@ def _check_links(local: NodeState) -> list[Action]:
 
 
 def _report_program(view: ClusterView, me: Member, local: NodeState) -> list[Action]:
-    """Propose a `report` command if the application's version or features differ from those in the tables."""
+    """Propose a `report` command if the application's version or features differ from those in the tables.
+
+    If the cluster does not know the application's product name, return an alarm instead.
+    """
     features = reportable(view, local.features, local.default_features)
     if not me.generation or not local.product:
         return []
@@ -280,7 +283,7 @@ def _endorse_amendment(view: ClusterView, me: Member) -> list[Action]:
 
 
 def _delete_old_generations(view: ClusterView, active: Generation, local: NodeState) -> list[Action]:
-    """Delete the files of past generations, except the one in force, the pending one, and any newer than the tables."""
+    """Delete the files of all generations except the one in force, the pending one, and any newer than the tables."""
     needed = {active.number}
     if view.pending is not None:
         needed.add(view.pending.number)

@@ -101,7 +101,7 @@ class VoterStatus:
     changing: bool
     """True while a change of voters is uncommitted."""
     caught_up: frozenset[str]
-    """The learners that have all but the newest entries, as far as the leader knows."""
+    """On the leader, the learners that have all committed log entries, except those still in flight to them."""
     clock_ahead: bool = False
     """True if this node is the leader and its clock may be ahead.
 
@@ -615,7 +615,7 @@ REPORTS: Final = (
     actions.ProposeAmendment,
     actions.EndorseAmendment,
 )
-"""Actions that propose a command, and can therefore lose a race with other log entries (see `OVERTAKEN`)."""
+"""Actions whose proposed command may lose a race with other log entries without raising an alarm (see `OVERTAKEN`)."""
 
 
 def _code(error: Exception) -> str:
@@ -626,7 +626,7 @@ def _code(error: Exception) -> str:
 
 
 def mark_removed(directory: DataDirectory) -> None:
-    """Mark the directory so that no node starts from it, since the cluster has moved on without this member."""
+    """Mark the directory as that of a removed member, so that no node starts from it."""
     directory.write(REMOVED, json.dumps({"learnt_at": int(time.time())}).encode())
 
 
