@@ -19,7 +19,7 @@ from raftcluster.internal.host import Host
 NAMED_ITEMS: Final = 20
 """Maximum number of keys or entries listed by name for one change. The rest are only counted."""
 PAGE_CHANGES: Final = 100
-"""Number of changes read per page when recording their events."""
+"""Maximum number of changes that a trail reads at a time, when a node records them as events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class Audited:
     number: int
     """The change's sequence number in its trail. For the configuration, this is the revision."""
     action: str
-    """A single word for what was done."""
+    """The kind of change as a single word, such as `set` or `invite`."""
     subject: str
     """The target of the action."""
     author: str

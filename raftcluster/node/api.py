@@ -133,7 +133,7 @@ class CoreNodeApi(Closing):
 
     @property
     def id(self) -> str:
-        """The node's id: a UUID that never changes."""
+        """The node's id, a UUID. It stays the same across restarts, but a node that rejoins receives a new one."""
         return str(self.facts["node_id"])
 
     @property

@@ -19,7 +19,7 @@ from raftcluster.transport.ports import Links
 ARBITER_LOOK_SECONDS: Final = 0.5
 """Interval at which an arbiter checks whether it has become the leader."""
 ARBITER_RETRY_SECONDS: Final = 10.0
-"""Delay between leadership transfers, because a failed transfer holds up checks for an election timeout."""
+"""Delay between leadership transfers. A failed transfer holds up checks for an election timeout."""
 
 
 ARBITER: Final = "arbiter"

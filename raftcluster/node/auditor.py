@@ -52,9 +52,12 @@ POLL_SECONDS: Final = 5.0
 LEADERLESS_SECONDS: Final = 2.0
 """Time without a leader after which an event is recorded. An election takes less."""
 START_ATTEMPTS: Final = 5
-"""Number of attempts that a new node makes to read the baseline for its events. Reads can time out on a busy host."""
+"""Maximum number of attempts to store the baseline for a new node's events at startup.
+
+Reading the tables can time out on a busy host.
+"""
 REFUSED_HOSTS: Final = 256
-"""Maximum number of refusals, as (code, address) pairs, that are remembered in order to suppress duplicate events."""
+"""Maximum number of (code, address) pairs remembered to suppress duplicate `join-refused` events."""
 
 Leadership = Callable[[], tuple[str | None, int]]
 """A function that returns the leader's id (or None) and the term. It raises an error if the node has stopped."""

@@ -99,7 +99,10 @@ class ChangeFeed:
 
 
 def keep_progress(directory: DataDirectory, name: str, progress: object) -> None:
-    """Save the position up to which events have been recorded. If this fails, a restart duplicates some events."""
+    """Save `progress`, the position up to which events have been recorded, to the file `name`.
+
+    A failure is only logged. Some events are then recorded again after a restart.
+    """
     try:
         directory.write(name, json.dumps(progress).encode())
     except RaftclusterError as error:

@@ -50,7 +50,7 @@ class Exclusions(Background):
         """Read the stored evidence, and build the rollback detector, the dispatcher and the table comparer.
 
         `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block. `has_app`
-        specifies that the commands that repair this node need the --app option.
+        is True if repair commands for this node need the --app option.
 
         Raises:
             Excluded: The evidence shows that this node is excluded.

@@ -23,7 +23,10 @@ from raftcluster.status import ClusterOverview, NodeStatus
 from raftcluster.transport import handshake
 
 _Check = Callable[[Any, Collection[str]], Any]
-"""Validates an application hook's result, given the keys already in use. Returns the value to use, or raises."""
+"""A validator for the result of an application's hook.
+
+It receives the result and the keys that are already in use, and returns the value to use or raises an error.
+"""
 
 _STATUS_KEYS: Final = frozenset(NodeStatus.__annotations__)
 _WORKER_FACTS: Final = ("id", "minor", "name", "version")

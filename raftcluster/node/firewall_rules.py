@@ -91,7 +91,10 @@ def invitation_resolver(facts: dict[str, Any]) -> Callable[[str], list[str]] | N
 
 
 def _invited_hosts(view: ClusterView, invitations: Iterable[Invitation]) -> dict[str, int]:
-    """Map the names and addresses of invited hosts to the seconds left until their invitations expire."""
+    """Return the seconds until each invitation expires, by invited address.
+
+    If an invitation lists no addresses, the host's name is used instead.
+    """
     member_names = {each.name for each in view.live().values()}
     invited: dict[str, int] = {}
     for invitation in invitations:

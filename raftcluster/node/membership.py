@@ -38,7 +38,7 @@ from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
 _KEY_REFUSALS: Final = ("pin", "slept-too-long", "chain-unknown")
-"""Codes of a refused readmission that mean that the node needs a token to rejoin."""
+"""Rejection codes for a readmission after which the node can rejoin only with a token."""
 
 
 class NodeMembership:
@@ -254,7 +254,7 @@ class NodeMembership:
             address_change.serve_announcement(self._replication.runtime, stream, request, self._on_moved, self._locate)
 
     def _locate(self, member: Member) -> Address:
-        """Return where a member is as far as this node knows, even if the cluster has not recorded that yet."""
+        """Return a member's address as this node knows it, even if the cluster has not recorded that address yet."""
         if member.node_id == self._facts["node_id"] and self._storage.directory.read_node().get("announce"):
             return self.own_address
         return self.reconciler.address(member)

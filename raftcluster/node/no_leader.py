@@ -16,9 +16,10 @@ _MIGRATE: Final = (
 
 
 def no_leader(name: str, seconds: float, mesh: Mesh, partner: str = "") -> Unavailable:
-    """Return the timeout error for the node `name`, listing any running members that refuse links and their reasons.
+    """Return the error for the node `name`, which found no leader within `seconds`.
 
-    `partner` is the name of the only voter, if this node has given up its vote.
+    The error lists the running members whose links were refused, with the reasons. `partner` is the name of the only
+    voter, if this node has given up its vote.
     """
     refusals = mesh.refused_links()
     if partner and not refusals:

@@ -34,7 +34,7 @@ MESSAGE: Final = "planned_stop"
 GIVE_UP_SECONDS: Final = 10.0
 """Timeout after which a node stops even if it may still have its vote. The systemd unit allows 60 s for a stop."""
 LOOK_SECONDS: Final = 0.05
-"""Minimum interval between protocol steps, in which a node resends its request and the leader acts on requests."""
+"""Minimum interval between protocol steps. In each step, a node resends its request and the leader handles requests."""
 
 STOP_RULES: Final = {
     "hand_over": "A leader that stops hands the leadership over, since it cannot take its own vote.",

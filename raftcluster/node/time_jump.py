@@ -42,7 +42,10 @@ def _has_applied_all(replica: Replica) -> bool:
 
 
 def _log_held_back(lag_ms: float) -> None:
-    """Warn that cluster time is held back. The `clock` alarm takes a while, and the application may exit first."""
+    """Log a warning that cluster time is held back.
+
+    The `clock` alarm reports this too, but the application may exit before that alarm is raised.
+    """
     log.warning(
         "cluster time is held back by %s, because no second host confirms this host's clock; nothing expires or falls "
         "due by that date (if it is wrong, set the clock; if it is right, start another member, or run "

@@ -36,7 +36,7 @@ class EngineVoters:
         return self._runtime.call(self._quorum)
 
     def steady_quorum(self) -> Quorum:
-        """Like `quorum`, but first give members whose link has only just closed `RELINK_SECONDS` to restore it.
+        """Like `quorum`, but first wait up to `RELINK_SECONDS` for recently closed links to be restored.
 
         Every certificate generation replaces all links, so a running member may have none for a moment.
         """

@@ -20,7 +20,10 @@ class Debouncer:
     """Raises an alarm once its condition has persisted, and clears it once the condition has been gone for a while."""
 
     def __init__(self, raised: Iterable[ClusterAlarm] = (), until: float = 0.0) -> None:
-        """Start with the alarms `raised`, which stay active until time `until` even if their conditions are absent."""
+        """Create a debouncer in which the alarms `raised` are already active.
+
+        They stay active until the time `until`, even if their conditions are absent.
+        """
         # When each current condition was first detected.
         self._since: dict[Key, float] = {}
         self._raised = {each.key: _Raised(each, until) for each in raised}

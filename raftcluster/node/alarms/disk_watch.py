@@ -17,7 +17,7 @@ DISK_PROBE_SECONDS: Final = 2.0
 PROBES_PER_WRITE: Final = 5
 """One in this many probes modifies the file, so that its fsync writes about 12 kB.
 
-The other probes have nothing to sync, and may never reach a disk that has no write cache.
+The other probes have nothing to sync. If the disk has no write cache, their fsync may never reach it.
 """
 
 

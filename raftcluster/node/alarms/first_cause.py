@@ -17,8 +17,8 @@ def first_step(
 
     Known connectivity problems come first. Missing members come next, because most commands need them.
 
-    `joining` names the members that have not reported their features yet. `absent` names the roster's voters that are
-    not members and are not asking to join.
+    `joining` names the members that are still joining, and so have not reported their features yet. `absent` names the
+    roster's voters that are not members and are not asking to join.
     """
     if situation.obstacle is not None:  # Even if all links are up, it blocks new connections, e.g. for held mail.
         return situation.obstacle

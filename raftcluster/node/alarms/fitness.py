@@ -45,7 +45,7 @@ def alarmed_reason(status: NodeStatus) -> str:
 
 
 def _missing_evidence(status: NodeStatus) -> str:
-    """Return the reason if the status, apart from its alarms, shows that the node is unfit. Otherwise return "".
+    """Return why the node is unfit, judging by its status without the alarms, or "" if the status shows no reason.
 
     The status of a node before release 0.4 lacks `state_age` and `alarms_age`, so those checks are skipped.
     """

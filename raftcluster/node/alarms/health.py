@@ -89,7 +89,7 @@ class NodeHealth:
 
 
 def _not_ready_warning(status: NodeStatus) -> list[ClusterAlarm]:
-    """Return a list with the `not-ready` warning if the node is unfit but has no alarm for that, or else an empty list.
+    """Return the `not-ready` warning in a list, or an empty list if the node is fit or an alarm marks it as unfit.
 
     This warning is neither sent to peers nor announced.
     """

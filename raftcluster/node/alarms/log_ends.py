@@ -34,7 +34,10 @@ class LogEnds:
         dispatcher.handlers[MESSAGE] = self._on_message
 
     def exchange(self, replica: Replica, state_age: float) -> list[str]:
-        """Send this node's indexes if due, and return the members that lack entries known to be committed."""
+        """Send this node's indexes if due, and return the members that lack entries known to be committed.
+
+        Peers are contacted and considered only while this node has no leader or is not up to date.
+        """
         # A non-voter assumes that the last leader still leads, so only the age of its state reveals a lost leader.
         is_led = replica.has_leader and state_age <= BEHIND_SECONDS
         linked = set() if is_led else replica.guard.linked

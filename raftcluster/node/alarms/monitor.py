@@ -52,7 +52,10 @@ STEP_SECONDS: Final = 0.5
 CLOSE_SECONDS: Final = 5.0
 """How long `close` waits for each helper thread."""
 RETRY_SECONDS: Final = (5.0, 30.0)
-"""Delays between attempts to run the operator's command. The first also applies after a failed notification."""
+"""Delays between attempts to run the operator's alarm command.
+
+The first delay also applies after a failure to publish a notification.
+"""
 LOOKUP_SECONDS: Final = 60.0
 """Interval between lookups of the peers' host names while all is well."""
 LOOKUP_AGAIN_SECONDS: Final = 3.0
@@ -205,7 +208,11 @@ class AlarmMonitor(Background):
             self._record("alarm-raised", code=alarm.code, subject=alarm.subject, level=alarm.level, text=str(alarm))
 
     def _start_jobs(self, now: float, sample: NodeSample) -> None:
-        """Start any blocking work that is due: commands, saving, notifications, probes, lookups and dialing."""
+        """Start any blocking work that is due on helper threads.
+
+        That includes running the alarm command, saving the ledger, publishing notifications, probing background jobs,
+        resolving names and retrying failed streams.
+        """
         tracker = self._tracker
         if self._command and self._announced:
             self._start_job("command", partial(self._run_commands, self._command))

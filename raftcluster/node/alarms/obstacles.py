@@ -41,7 +41,10 @@ def open_firewall(me: str, obstacles: Sequence[Obstacle]) -> Step:
 
 
 def restore_names(me: str, unresolved: Mapping[str, str]) -> Step:
-    """Return the step for host names that do not resolve. `unresolved` maps each to the name of its member."""
+    """Return the step for fixing host names that do not resolve.
+
+    `unresolved` maps each of these host names to the name of its member.
+    """
     names = ", ".join(sorted(unresolved))
     alternatives = [Alternative([HostCommand(me, "repair", f"correct DNS or /etc/hosts, to resolve {names}")])]
     for host, member in sorted(unresolved.items()):

@@ -15,11 +15,14 @@ from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 
 DEGRADED_SECONDS: Final = 5.0
-"""How long a node must answer checks without the cluster to count as degraded. Longer than a leader change."""
+"""How long checks must keep being answered without the cluster before the node counts as degraded.
+
+This is longer than a leader change takes.
+"""
 DEGRADED_CHECKS: Final = 3
 """Minimum number of failed checks in a `DegradedSeries` for the `degraded` alarm.
 
-At a quiet site, a smaller number of checks may each have coincided with an election.
+At a quiet site, fewer failures can be a coincidence: each check may have arrived during an election.
 """
 LATE_CHECKS_SECONDS: Final = 60.0
 """Time window over which the share of late checks is computed."""
@@ -31,9 +34,9 @@ Under overload, late answers come in waves.
 OVERLOAD_SECONDS: Final = 16.0
 """A second, shorter window for the share of late checks, so that a sustained overload is detected quickly."""
 DEGRADED_QUIET_SECONDS: Final = 30.0
-"""Time without a failed check after which a node is no longer degraded, so that a load balancer tries it again.
+"""Time without a failed check after which the `degraded` alarm clears, so that load balancers try the node again.
 
-While the fault persists, the greylist's probes keep failing in place of the checks that no longer arrive.
+If the fault persists while no checks arrive, the greylist's own probes keep failing, and the alarm stays active.
 """
 
 
@@ -173,7 +176,10 @@ class CheckHistory:
         return degraded / (decided + degraded)
 
     def forget_share(self) -> None:
-        """Drop all but the latest sample from `late_share`, because the `degraded` alarm covers the earlier ones."""
+        """Discard the samples that `late_share` uses, except for the latest one.
+
+        Their failed checks are already covered by another alarm, such as `degraded`.
+        """
         self._steps = deque([self._steps[-1]])
 
     def clear(self) -> None:

@@ -32,9 +32,9 @@ from raftcluster.transport.handshake import STATUS
 from raftcluster.transport.mesh import Mesh
 
 JOINING_SECONDS: Final = 600.0
-"""Grace period for the first start of a newly joined node, after which it counts as down."""
+"""Grace period for the first start of a newly joined node. If it has not started by then, it counts as down."""
 _MEMBER_REFUSALS: Final = frozenset("product schema protocol pin not-a-member clone expired not-yet-valid".split())
-"""Reasons for a refused link that imply that the other end is a running node of this cluster."""
+"""Link refusal reasons that show that the other end is a running node of this cluster."""
 
 
 class StateAge:
@@ -98,9 +98,10 @@ class NodeSampler:
         self._unresolved: dict[str, str] = {}
 
     def sample(self, deadline: float = 0.0) -> NodeSample:
-        """Return the node's current state. `deadline` is the timeout for the tick thread; 0 selects the default.
+        """Return the node's current state.
 
-        Raises `Unavailable`, or the node's error if it has failed.
+        `deadline` is the number of seconds to wait for the tick thread, or 0 for the default. Raises `Unavailable`, or
+        the node's error if it has failed.
         """
         sample, view = self._host.call(self._read, deadline=deadline or limits.CALL_SECONDS)
         sample = replace(

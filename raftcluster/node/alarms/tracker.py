@@ -42,7 +42,7 @@ ALARM_STALL_COUNTS_SECONDS: Final = 0.5
 The stall's full length is not counted, but the node must have been running for a moment before it took the sample.
 """
 LATE_CHECKS_SHARE: Final = 0.1
-"""Share of late checks that raises an alarm. A leader change stays below it."""
+"""Share of late checks at which `checks-late` is raised. A leader change delays fewer checks than this."""
 
 
 class _Report(NamedTuple):
@@ -61,7 +61,7 @@ class _Report(NamedTuple):
 
     @property
     def is_full(self) -> bool:
-        """True if the sender cannot write, because its disk is full or hangs."""
+        """True if the sender has a `storage` alarm: it cannot write, because its disk is full, has failed or hangs."""
         return any(code == "storage" for code, *_ in self.alarms)
 
     def has_alarm(self, key: Key) -> bool:
@@ -94,7 +94,7 @@ class AlarmTracker:
         self.reached: set[str] = set()
         """Members from which a linked peer receives reports. They are running even if this node has no link to them."""
         self.full: list[str] = []
-        """Members that cannot write because their disks are full or hung."""
+        """Members that cannot write, because their disks are full, have failed or hang."""
         self.report = _Report(alarms=[], links=[], has_command=has_command, announcer="", digest=self.ledger.digest)
         """This node's own report."""
         # The newest report of each peer.
@@ -141,8 +141,9 @@ class AlarmTracker:
     def message(self, peer: str) -> dict[str, Any]:
         """Return the message to send to a linked peer.
 
-        It contains this node's report, the reports of the members that the peer does not hear from, and the ledger if
-        it differs from the peer's. Each report is prefixed with its member's id and its age in seconds.
+        It contains this node's report, and the ledger if it differs from the peer's. It also relays the reports of
+        members that this node hears from directly but the peer does not. Each report is prefixed with its member's id
+        and its age in seconds.
         """
         theirs = self._reports.get(peer)
         reports = [[self._me, 0.0, *self.report]]
