@@ -544,13 +544,23 @@ class Members:
             InProgress: The member was not removed within `wait_s` seconds, or the new certificates did not follow in
                 time. The removal is already committed, and the leader continues with it.
         """
+        return self._remove(name, wait_s, force, author, reason, awaits_renewal=True)
+
+    aremove = twin(remove)
+
+    def _remove(
+        self, name: str, wait_s: float, force: bool, author: str, reason: str, *, awaits_renewal: bool
+    ) -> Member:
         check_note(author, reason)
         member = self._present_or_removed(name)
         if member.role != "removed" and read(self._host).removing != member.node_id:
             self._start_removal(member, wait_s, force, author, reason)
         try:
             with committed(f"the removal of {member.name}"):
-                is_done = self._wait_for_removal(member.node_id, wait_s)
+                if awaits_renewal:
+                    is_done = self._wait_for_removal(member.node_id, wait_s)
+                else:
+                    is_done = _wait(lambda: member.node_id not in read(self._host).live(), wait_s)
         except Removed:  # The member was this node.
             return member
         if not is_done:
@@ -560,8 +570,6 @@ class Members:
                 remedy="it continues in the background; see the alarms in `raftcluster status`",
             )
         return member
-
-    aremove = twin(remove)
 
     def _present_or_removed(self, name: str) -> Member:
         """Like `get`, but fall back to the most recent removed member with this name or node id."""
@@ -824,6 +832,14 @@ def _is_changing_to(view: ClusterView, node_id: str, role: str) -> bool:
 def read(host: Host) -> ClusterView:
     """Return the cluster's tables as this node has applied them."""
     return host.query(MACHINE, ClusterView.read)
+
+
+def remove_for_rejoin(members: Members, node_id: str, wait_s: float, author: str, reason: str) -> Member:
+    """Like `Members.remove`, but return as soon as the name is free, for a host that is waiting to join under it.
+
+    The host's invitation must follow without delay. It joins with a generation that lacks the removed member anyway.
+    """
+    return members._remove(node_id, wait_s, False, author, reason, awaits_renewal=False)  # noqa: SLF001
 
 
 def facts_of(view: ClusterView) -> ClusterFacts:

@@ -25,7 +25,7 @@ from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Removed, Un
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.host import Host
-from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, emptied_remedy, facts_of
+from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, emptied_remedy, facts_of, remove_for_rejoin
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining import join_protocol as protocol
@@ -335,9 +335,7 @@ class Admission:
         check_key_accepted(_proven_member(view, member.node_id, proven), view.time)
         while time.monotonic() < end:
             try:
-                found = self._members().remove(
-                    member.node_id, wait_s=limits.JOIN_SECONDS, reason=reason, author=member.name
-                )
+                found = remove_for_rejoin(self._members(), member.node_id, limits.JOIN_SECONDS, member.name, reason)
                 _check_not_removed(found)  # An operator may have removed it since the check above.
                 return
             except OutcomeUnknown:  # The removal is safe to retry.
