@@ -166,7 +166,7 @@ class MemberLinks(Protocol):
         """
 
     def label(self, peer: str) -> str:
-        """Return the member's name and address, for use in messages."""
+        """Return the member's name for use in messages, or its id if the name is not known."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from raftcluster.internal.former_names import load
 QUARANTINE_RELEASE: Final = defaults.RELEASE_ADDRESS
 QUARANTINE_STORE_BYTES: Final = defaults.QUARANTINE_BYTES
 WORKER_CALLS: Final = 64
-"""Limit on one connection's calls that need a thread. Only nodes before release 0.5 enforce it."""
+"""Maximum number of calls per connection that need a thread. Only nodes before release 0.5 enforce it."""
 QUARANTINE_MISSED_SECONDS: Final = 86_400.0
 """No longer used; kept for compatibility."""
 SNAPSHOT_BYTES_PER_SECOND: Final = 256 * limits.KIB

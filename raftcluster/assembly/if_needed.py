@@ -78,7 +78,10 @@ def listed_patterns(client: Client, effect: str, kind: str, patterns: Sequence[s
 def _entries(
     client: Client, effect: str, kind: str, patterns: Sequence[str]
 ) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield (pattern as given, entry) for each unexpired list entry that has one of the `patterns`."""
+    """Yield a (pattern, entry) pair for each unexpired list entry with this effect and kind and one of the `patterns`.
+
+    Each pattern is spelled as the caller gave it.
+    """
     given = {to_ascii(to_pattern(kind, each)): each for each in patterns}
     page = client.greylist.lists.show(consistency="linearizable")
     while True:

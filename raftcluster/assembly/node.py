@@ -234,7 +234,7 @@ class Node(CoreNode):
 def mail_features_needed(settings: NodeSettings) -> list[str]:
     """Return the mail features that a node must have to run with these settings.
 
-    The systemd unit passes its folder for shared tables on every host, so that folder does not imply a need for mail.
+    The systemd unit sets `files` to `UNIT_FILES_FOLDER` on every host, so that value does not imply a need for mail.
     """
     files = settings.get("files")
     needed = []

@@ -141,7 +141,7 @@ class Service(CoreService[Node]):
 
     @property
     def postfix_line(self) -> str | None:
-        """The restriction that makes Postfix use the policy server, for main.cf. None without a policy server."""
+        """The main.cf restriction that makes Postfix use the policy server, or None if there is no policy server."""
         server = self._policy and self._policy.server
         return server.postfix_line() if server else None
 

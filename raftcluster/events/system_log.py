@@ -33,9 +33,9 @@ JOURNAL: Final = "/run/systemd/journal/socket"
 SYSLOG: Final = "/dev/log"
 SYNC_SECONDS: Final = 10.0
 LATE_SECONDS: Final = 60.0
-"""Age beyond which a retried event has its original time appended to the message.
+"""If a retried event is older than this, its original time is appended to the message.
 
-Log daemons timestamp messages on arrival.
+This is needed because log daemons timestamp messages on arrival.
 """
 FACILITY: Final = 3
 """The syslog facility `daemon`."""
@@ -84,7 +84,10 @@ class SystemLog:
         return "syslog" if self.syslog is not None and self._send(self.syslog, line.encode()) else ""
 
     def sync(self) -> bool:
-        """Flush the journal to disk, since it does not acknowledge datagrams. Return True on success."""
+        """Flush the journal to disk, and return True on success.
+
+        The journal does not acknowledge datagrams, so sending an event does not show that it was stored.
+        """
         command = shutil.which("journalctl")
         if self.journal is None or command is None or not os.path.exists(self.journal):
             return False

@@ -60,7 +60,10 @@ UNREACHED: Final = (
     "or run there: raftcluster destroy --this-host"
 )
 QUORUM_SECONDS: Final = 5.0
-"""How long a node must be without a quorum before it may be torn down alone. Covers an election, or a restart."""
+"""How long a node must be without a quorum before it may be torn down alone.
+
+This is long enough for an election or a restart.
+"""
 _POLL_SECONDS: Final = 0.1
 
 
@@ -477,6 +480,9 @@ def finish_stopped(path: str | os.PathLike[str], *, outlet: SystemLog | None = N
 
 
 def _size(path: Path) -> str:
-    """Return the formatted size of what removing `path` deletes. Symlink targets stay, so they are not counted."""
+    """Return the total size of the files that removing `path` would delete, formatted for display.
+
+    Symlink targets are not deleted, so they are not counted.
+    """
     size = sum(each.stat().st_size for each in tree_without_links(path) if is_file(each))
     return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"

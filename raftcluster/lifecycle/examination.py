@@ -69,7 +69,7 @@ class DirectoryReport:
 
     @property
     def data_fault(self) -> StorageFailed | None:
-        """The fault in the tables or the log, if any, which means that replicated data is missing."""
+        """The fault in the tables or the log, or None. Such a fault means that replicated data is missing."""
         return self.faults.get(Part.TABLES) or self.faults.get(Part.LOG)
 
 

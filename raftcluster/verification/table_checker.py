@@ -39,7 +39,7 @@ Inspect = Callable[[str, bytes, bytes], None]
 
 MARK_BYTES: Final = 16
 MARK_SECONDS: Final = 30.0
-"""How long a lagging node gets to apply the log entry at which the tables are compared (the *mark*)."""
+"""How long to wait for this node to apply the mark's log entry, at which the tables are compared."""
 PIECE_SECONDS: Final = 1.0
 """Time after which a frame is sent even though it is not full, as a sign of progress.
 
@@ -47,7 +47,7 @@ Also the interval at which a check that is waiting for the mark tests whether th
 """
 PIECE_RANGES: Final = 1_024
 _CREDIT_SECONDS: Final = 0.01
-"""Maximum total time by which throttling pauses are shortened to make up for an earlier pause that overran."""
+"""Maximum credit from a throttling pause that overran. Later pauses are shortened by at most this much in total."""
 _TEXT_CHARACTERS: Final = 200
 
 
@@ -201,7 +201,7 @@ def _wanted_rows(image: Image, wanted: Sequence[KeyRange], rest: Callable[[float
 
 
 def row_digest(value: bytes) -> bytes:
-    """Return the digest of a value for the comparison of rows."""
+    """Return the truncated SHA-256 of a row's value, which is used to compare rows between members."""
     return hashlib.sha256(value).digest()[:ROW_DIGEST_BYTES]
 
 

@@ -128,7 +128,8 @@ class Verifier:
     def propose(self, mark: bytes, end: float) -> None:
         """Commit the log entry at which the tables are compared, and wait until this node has applied it.
 
-        Raises `Unavailable` if that fails or takes too long.
+        Raises `Unavailable` if the entry is not committed in time. A rejection of its command is ignored, because the
+        entry is in the log anyway.
         """
         try:
             self._propose(mark, max(0.0, min(PROPOSE_SECONDS, end - time.monotonic())))

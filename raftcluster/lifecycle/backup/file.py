@@ -52,7 +52,7 @@ _SYNC_BYTES: Final = 8 * limits.MIB
 """Bytes written between syncs. A single sync of gigabytes at the end would stall a node on the same disk."""
 FORMAT: Final = 1
 FORMAT_WITH_FILES: Final = 2
-"""Used only for backups that contain files, so that older releases can still read all other backups."""
+"""Format of backups made `with_mail`. All other backups use `FORMAT`, so that older releases can still read them."""
 _FIRST_LINE: Final = b"raftcluster backup %d\n"
 MAGIC: Final = _FIRST_LINE % FORMAT
 PIECE_BYTES: Final = 128 * limits.KIB
@@ -88,7 +88,7 @@ class BackupHeader:
 
     @classmethod
     def unpack(cls, payload: bytes, name: str) -> Self:
-        """Parse a header. Raises `BackupDamaged`, with `name` as the file's name, if it is malformed."""
+        """Parse a header. Raises `BackupDamaged` if it is malformed. `name` is the file name for the error message."""
         try:
             found = unpack(payload)
             values = [found[each.name] for each in fields(cls)]

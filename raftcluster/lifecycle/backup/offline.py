@@ -46,7 +46,7 @@ RESTORE: Final = "restore.json"
 RECOVER: Final = "recover.json"
 """Names of the marker files for the `rejoin`, `restore` and `recover` commands.
 
-A command creates its file before it modifies the data directory, and removes the file once it has finished.
+A command creates its file before it changes or replaces the node's data, and removes the file once it has finished.
 """
 
 
@@ -141,7 +141,10 @@ class StoppedNode(Closing):
         return wall - self.applier.stamp > believed_ms(1, self._perishables, self.applier.tables)
 
     def set_time(self, now: int, extensions: Iterable[object]) -> None:
-        """Make `found_cluster` start at the cluster time `now`, which the operator has confirmed."""
+        """Make `found_cluster` start at the cluster time `now`, which the operator has confirmed.
+
+        If that moves cluster time back, all leases are ended, and the `Rewindable` ones among `extensions` are rewound.
+        """
         if now < self.applier.stamp:
             overlay = self.applier.overlay
             overlay.begin()

@@ -26,7 +26,10 @@ from raftcluster.storage import disk
 from raftcluster.storage.ports import Snapshot, TableStore
 
 SECONDS: Final = 30.0
-"""Timeout for the checkpoint. The disk may be slow, or a snapshot from the leader may be in transit."""
+"""Default timeout for a backup's initial read and its checkpoint, taken together.
+
+The disk may be slow, or a snapshot from the leader may be in transit.
+"""
 PAUSE_SECONDS: Final = 0.01
 _LOCAL_REMEDY: Final = "`backup --local` writes what this node has, and needs no quorum"
 
@@ -98,7 +101,7 @@ def _snapshot(runtime: Runtime, store: TableStore, directory: Path, index: int) 
 
 
 def _applied_state(replica: Replica) -> Snapshot | None:
-    """Return a snapshot of everything applied so far, without writing to disk."""
+    """Return a snapshot of everything applied so far, without writing to disk. None if the log lacks its anchor."""
     anchor = replica.applied_anchor()
     return None if anchor is None else replica.applier.overlay.image(anchor.index).to_snapshot(anchor.encode())
 

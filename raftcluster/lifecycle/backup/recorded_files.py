@@ -34,7 +34,10 @@ from raftcluster.storage.ports import Chunk, Snapshot
 NAMED_FILES: Final = 1_000
 """Maximum number of missing files of each kind that a backup lists by name. It counts all of them."""
 LISTING_BYTES: Final = 8 * limits.MIB
-"""Size up to which the list of file names stays in memory, so that a node with a full disk can be backed up."""
+"""Size above which the list of file names is spooled to disk.
+
+Smaller lists stay in memory, so that a node with a full disk can be backed up.
+"""
 
 
 def pieces_with_files(

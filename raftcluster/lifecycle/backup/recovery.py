@@ -89,7 +89,7 @@ Older versions omit "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
 """
 
 _Answers = dict[str, DataLoss | None]
-"""For each other member that responded, by id: the changes that it has and this node lacks, or None."""
+"""The other members that responded, by id. Each maps to the changes that it has and this node lacks, or to None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,7 +308,7 @@ def recover(
 def _open(
     directory: DataDirectory, node: dict[str, Any], machines: MachineSet, features: Sequence[str] | None
 ) -> StoppedNode:
-    """Load the node's state. Damage that a recovery cannot work around raises the same error as at startup."""
+    """Load the node's state. If a recovery cannot work around some damage, raise the same error as at startup."""
     examination = examine(directory)
     if examination.has_lost_tables:
         refuse_damaged(directory, node, examination, has_app=bool(machines.embedded))
@@ -490,7 +490,10 @@ def _is_cluster_alive(view: ClusterView, state: StoppedNode, me: str, answering:
 def _check_quorum_lost(
     directory: DataDirectory, facts: ClusterFacts, state: StoppedNode, node: dict[str, Any], answering: _Answers
 ) -> None:
-    """Raise `Rejected` if enough voters answer to form a majority with this node."""
+    """Raise `Rejected` if some voters answer and the former cluster is still viable.
+
+    See `_is_cluster_alive` for the conditions.
+    """
     view = state.view()
     voters = _needed_voters(view, state)
     alive = answering.keys() & voters

@@ -31,9 +31,9 @@ from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
 
 BACKUP_LOOK_SECONDS: Final = 60.0
-"""Maximum seconds between checks of the schedule, which limits the effect of a change to the wall clock.
+"""Maximum interval between checks of the schedule, and the retry delay after a failure.
 
-Also the retry delay after a failure.
+Frequent checks limit the effect of a change to the wall clock.
 """
 BACKUP_HANG_SECONDS: Final = 120.0
 """Time without progress after which a backup counts as hung. Allows for a wait for a checkpoint or a slow sync."""

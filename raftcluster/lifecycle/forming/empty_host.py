@@ -51,14 +51,14 @@ from raftcluster.transport.ports import Address, Identity
 from raftcluster.transport.stream import Stream
 
 FORMING_RETRY_SECONDS: Final = 5.0
-"""Delay before an empty host asks again after a peer refused its secret, because a member logs every refusal.
+"""Delay before an empty host asks again after a peer refused its secret. A member logs every such refusal.
 
 Also the minimum backoff after a join that failed with an error other than `Unavailable`.
 """
 OBSERVERS_ANSWER_SECONDS: Final = 3.0
 """Timeout for the observers' answers. A listed voter asks the observers only if no other voter is a member."""
 FORMING_BACKOFF_SECONDS: Final = 60.0
-"""Upper limit for the backoff after a failed join, which doubles with each failure."""
+"""Maximum backoff after a failed join. The backoff doubles with each failure."""
 FORMING_LOG_SECONDS: Final = 60.0
 """Interval at which an unchanged reason for waiting is logged again."""
 

@@ -12,9 +12,11 @@ from raftcluster.storage.directory import archive
 
 
 def known_clusters(path: Path, marks: str | None) -> list[str]:
-    """Return the cluster name of the node in `path` or, if there is no node, the names in its mark and tombstones.
+    """Return the names of the clusters that the data directory `path` belongs to, or has belonged to.
 
-    `marks` is the folder that contains the mark. Raises `StorageFailed` if the file that describes the node is damaged.
+    If it has a node, the list contains only that node's cluster. Otherwise, it contains the clusters named in the
+    directory's mark and tombstones. `marks` is the folder that contains the mark. Raises `StorageFailed` if the file
+    that describes the node is damaged.
     """
     if node := existing_node(path):
         return [node["cluster"]]

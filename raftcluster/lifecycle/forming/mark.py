@@ -27,7 +27,10 @@ _FOLDER: Final = "marks"
 
 
 class Mark:
-    """The marker file of the data directory `path`. It is in `folder`, or next to the directory if that is None."""
+    """The marker file of the data directory `path`.
+
+    The file is in `folder`, or next to the data directory if `folder` is None.
+    """
 
     def __init__(self, path: str | os.PathLike[str], folder: str | os.PathLike[str] | None) -> None:
         self._directory = Path(os.path.abspath(path))
@@ -49,7 +52,7 @@ class Mark:
         return cls(path, folder if isinstance(folder, str) else None)
 
     def node_fields(self) -> dict[str, Any]:
-        """Return the fields of node.json from which `of_node` finds this mark."""
+        """Return the fields of node.json that `of_node` uses to find this mark."""
         return {_FOLDER: self._folder}
 
     def write(self) -> None:
@@ -79,7 +82,10 @@ class Mark:
                 self._replace({"cluster": "", "directory": str(self._directory)})
 
     def note_observer(self, cluster: str, observer: str) -> None:
-        """Mark the empty directory, because `observer` has answered as a member of `cluster`."""
+        """Record in the mark that `observer` has answered as a member of `cluster`.
+
+        Does nothing if the mark already keeps this host from founding that cluster.
+        """
         if not self.reason_not_to_found(cluster):
             content = {"cluster": cluster, "directory": str(self._directory), "observer": observer}
             self._store(content)
@@ -129,7 +135,7 @@ class Mark:
         )
 
     def unmounted_volume(self) -> str:
-        """Return the mount point of the volume that held the member's data if it is not mounted, or else ""."""
+        """If the volume that held the member's data is not mounted, return its mount point. Otherwise return ""."""
         volume = str((self._read() or {}).get("volume") or "")
         mounted = mount_points()
         return volume if mounted and volume not in mounted else ""

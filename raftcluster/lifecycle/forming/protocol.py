@@ -62,7 +62,7 @@ class FormingAnswer(NamedTuple):
 
     state: str
     text: str = ""
-    """For `EMPTY` the host's name, for `INVITED` the token's id, for `WAIT` the reason."""
+    """The host's name if `state` is `EMPTY`, the token's id if it is `INVITED`, or the reason if it is `WAIT`."""
     root_hash: bytes = b""
 
 

@@ -174,9 +174,10 @@ class Roster:
         )
 
     def _secondary_address(self, own: str) -> str:
-        """Return this host's listed address if outgoing connections would use a different one, or else "".
+        """Return this host's listed address if outgoing connections would use a different one. Otherwise return "".
 
-        The other hosts admit only the listed address, and a node connects from the address on which it listens.
+        The other hosts admit only the listed address. A node connects from the address on which it listens, so it must
+        then listen on the listed one. `own` is this host's name in the list.
         """
         listed = self.addresses(own)
         local = [each for each in listed if sockets.is_local(each) and not is_loopback(each)]
