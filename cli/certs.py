@@ -70,9 +70,10 @@ def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) ->
 
 
 def _start(exclude: tuple[str, ...], reason: str, seconds: float) -> int:
-    """Start a generation, after waiting up to `seconds` for a pending one, such as that of an interrupted command.
+    """Start a generation and return its number. If another one is pending, wait up to `seconds` for it to end.
 
-    The pending generation cannot take its place, because its keys may predate the reason for this renewal.
+    A generation may be pending because an earlier command was interrupted. It cannot replace the new one, because its
+    keys may predate the reason for this renewal.
     """
     end = time.monotonic() + seconds
     while True:

@@ -1,4 +1,4 @@
-"""The table of top-level commands, which lets the program import only the command that is run."""
+"""The table of top-level commands. With it, the CLI imports only the module of the command that is being run."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ SECTIONS: Final = {
         "completion": "about",
     },
 }
-"""The commands by section of --help-all, each with the module of this package that defines it under the same name."""
+"""The commands, grouped by their section in --help-all.
+
+Each command maps to the module of this package that defines it. There, the command is an attribute of the same name.
+"""
 
 
 class LazyCommands(MutableMapping[str, click.Command]):
@@ -90,5 +93,5 @@ class LazyCommands(MutableMapping[str, click.Command]):
         return len(self._entries)
 
     def copy(self) -> dict[str, click.Command]:
-        """Return all commands in a new dict, for programs that treat a group's `commands` as one."""
+        """Return all commands in a new dict. Some programs expect a group's `commands` to be a dict, and call this."""
         return dict(self)

@@ -278,7 +278,10 @@ def _refer_to_member(situation: Situation) -> Step:
 
 
 def _stop_retired(situation: Situation, name: str) -> Step:
-    """Return the step that stops a decommissioned host whose node still runs, e.g. because its removal was lost."""
+    """Return the step that stops a decommissioned host whose node still runs.
+
+    Such a host can still count as a member, for example if the record of its removal was lost.
+    """
     cause = f"{name} is out of service, but its node still runs and counts as a member"
     return simple_step("member-retired", cause, situation.launcher.stop(name))
 
@@ -341,7 +344,10 @@ def _start(situation: Situation, name: str) -> Step:
 
 
 def _stand_in(situation: Situation, name: str) -> Alternative:
-    """Return the advice to use another unreachable member, or a host that joined later, if `name` is gone."""
+    """Return the alternative for the case that `name` is gone: follow the same advice with another host in its place.
+
+    That host is another unreachable member, or one that joined after this host last saw the cluster.
+    """
     others = set(situation.having(MemberStanding.SILENT)) - {name}
     members = sorted(situation.standings.keys() - others)
     summary = _summary(situation, members, f"{name} and those that {situation.me} reaches")

@@ -32,11 +32,11 @@ class ObservedCluster:
     """[invited name, state, expiry] by token id."""
     active: int
     root: str
-    """SHA-256 of the root in force."""
+    """Hex SHA-256 of the root certificate of the generation in force."""
     pending: int
     """Number of the pending generation; 0 for none."""
     minted: str
-    """SHA-256 of the pending generation's root; "" until it is minted."""
+    """Hex SHA-256 of the pending generation's root certificate, or "" if no pending generation has been minted."""
     destroyed: str
     """Event id of the decision to destroy the cluster, or "" if there is no such decision."""
     reason: str

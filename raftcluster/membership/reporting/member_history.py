@@ -1,7 +1,7 @@
-"""Looks up in the audit trail what the member table has forgotten: former names, and the role of a removed member.
+"""Audit trail lookups for facts that the member table does not keep: former names, and the role of a removed member.
 
-A command that is run again uses this to recognize its own earlier work. The wording of an entry's subject is replicated
-and never changes, so it is safe to parse. All functions take the entries newest first.
+A command that is run again uses them to recognize its own earlier work. The wording of an entry's subject is replicated
+and never changes, so it is safe to parse. All functions expect the entries in newest-first order.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ from raftcluster.membership.state.audit_trail import MembershipChange
 
 
 def was_renamed(changes: Sequence[MembershipChange], old: str, new: str) -> bool:
-    """Return True if the member that is now called `new` got that name by a renaming of `old`."""
+    """Return True if a member was renamed from `old` to `new`, and no member called `new` has been removed since."""
     return any((change.action, change.subject) == ("rename", f"{old} to {new}") for change in _since(changes, new))
 
 
 def has_joined_in_place_of(changes: Sequence[MembershipChange], old: str, new: str) -> bool:
-    """Return True if a host called `new` has joined since the last removal of `old`."""
+    """Return True if a host called `new` has joined since the last removal of `old`.
+
+    If the trail has no such removal, any join of `new` counts.
+    """
     return any(change.action == "join" and change.subject.startswith(f"{new} ") for change in _since(changes, old))
 
 

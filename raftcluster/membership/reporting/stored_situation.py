@@ -130,7 +130,8 @@ def is_removed_by_peers(directory: DataDirectory, node: Mapping[str, Any]) -> bo
 def _forked_peers(me: str, evidence: RollbackEvidence, answers: Mapping[str, _PeerAnswer]) -> list[str]:
     """Return the ids of the peers whose history has forked from this node's.
 
-    If one peer lost entries in a rollback that this node still has, all peers that sent a receipt count as forked.
+    A peer has forked if it was rolled back and lost entries that this node still has. If one has, then all peers that
+    sent a receipt count as forked.
     """
     receipts = {peer: answer.receipt for peer, answer in answers.items() if answer.receipt is not None}
     if any(evidence.has_lost_entries_of(me, peer, receipt) for peer, receipt in receipts.items()):

@@ -1,4 +1,4 @@
-"""The note that `setup`, cluster forming and `status` show for a cluster of two voters."""
+"""The note on the limits of a cluster with two voters. `setup` and `status` show it, and a forming host logs it."""
 
 from __future__ import annotations
 

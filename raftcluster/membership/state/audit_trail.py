@@ -28,7 +28,7 @@ COUNT: Final = b"audited"
 MAX_ENTRIES: Final = 1_000
 """Number of entries kept, enough for years in a mail cluster. Older ones remain in the nodes' event logs."""
 NOTE_BYTES: Final = 1_024
-"""Maximum size in bytes of each of an entry's author, origin and reason."""
+"""Maximum size in bytes of an entry's author, origin or reason. The limit applies to each separately."""
 ITSELF: Final = "raftcluster"
 """The author of changes that the cluster makes automatically."""
 
@@ -50,7 +50,10 @@ class MembershipChange(TableRow):
     author: str
     """Who made the change: a user, the name of a host that requested the change for itself, or `ITSELF`."""
     origin: str
-    """The node that received the request, or the address of the host that sent it, as for a join or readmission."""
+    """Where the request came from, normally the name of the node that received it.
+
+    If a host asked on its own behalf, as in a join or a readmission, this is that host's address.
+    """
     reason: str
 
 

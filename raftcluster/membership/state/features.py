@@ -34,13 +34,13 @@ from raftcluster.membership.state.tables import FACTS, ClusterView, WritableClus
 ON_REQUEST: Final = "raftcluster."
 """Prefix of the library's own features. Most of them are reported only on request (see `reportable`)."""
 ASSUMED: Final = "assumed_features"
-"""Key in node.json that lists the application's own features from a backup that was restored without `features`.
+"""Key in node.json that is set if a backup was restored without `features`. It lists the application's own features.
 
-Applications written for the earliest build of 0.1 declare no features for a restored cluster. They are assumed to
-support the listed ones, with an alarm, until an application declares its features.
+The list comes from the backup. Applications written for the earliest build of 0.1 declare no features for a restored
+cluster. They are assumed to support the listed ones, with an alarm, until an application declares its features.
 """
 MAX_FEATURES: Final = 64
-"""Maximum number of features that one application may support."""
+"""Maximum number of features that one application may support, including the library's own."""
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 
 

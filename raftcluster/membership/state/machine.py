@@ -119,7 +119,7 @@ class ClusterMachine(GatedMachine):
         """Do nothing: expired invitations are deleted by the next `invite`."""
 
     def inspect(self, table: str, key: bytes, value: bytes) -> None:
-        """Check a stored row for `verify`. Raises `ValueError` or a decoding error."""
+        """Check a stored row for `verify`. Raises `ValueError`, a decoding error, or `KeyError` for an unknown key."""
         if table == FACTS:
             if not _FACTS[key](value):
                 raise ValueError("the value has the wrong type")

@@ -126,7 +126,10 @@ def _mark(tables: WritableClusterTables, time: int, *about: Value) -> Value:
 
 
 def _transfer(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Record that the operator is transferring leadership to `node_id`, or to any member if that is ""."""
+    """Check the target of a leadership transfer. The command changes nothing, and exists for the audit trail.
+
+    `node_id` is "" if the operator did not name a target.
+    """
     if node_id:
         tables.check_member(node_id)
     return None

@@ -279,7 +279,7 @@ class WritableClusterTables(ClusterTables):
         self.put(GENERATION, generation.number.to_bytes(4, "big"), generation.pack())
 
     def put_link(self, sequence: int, link: ManifestLink) -> None:
-        """Append a link to the chain of manifests, and delete the oldest beyond `MAX_CHAIN_LINKS`."""
+        """Append a link to the manifest chain. If the chain then exceeds `MAX_CHAIN_LINKS`, delete its oldest link."""
         self.put(CHAIN, sequence.to_bytes(8, "big"), link.pack())
         self.put_number("head", sequence)
         rows = self.scan(CHAIN, limit=MAX_CHAIN_LINKS + 1)
@@ -453,10 +453,11 @@ def check_address(host: str, port: int) -> None:
 
 
 def check_endorsement(voters: Mapping[str, bytes], node_id: str, endorsement: Value) -> None:
-    """Raise `Rejected` unless the endorsement is [public key, signature] from a voter, or empty from another member.
+    """Raise `Rejected` if a member's endorsement is not acceptable.
 
-    `voters` has the fingerprint of each voter's key. Only the key is checked here, because `apply` must not depend on a
-    cryptography library. The signature is verified by the nodes that follow the chain.
+    A voter must send [public key, signature], and any other member an empty list. `voters` has the fingerprint of each
+    voter's key. Only the key is checked here, because `apply` must not depend on a cryptography library. The signature
+    is verified by the nodes that follow the chain.
     """
     if node_id not in voters:
         if endorsement:

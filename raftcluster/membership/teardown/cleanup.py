@@ -149,7 +149,10 @@ def wipe(
 
 
 def _restore(root: Path, before: Mapping[str, Any]) -> None:
-    """Remove the directory and any parents created for it, unless it existed before the node."""
+    """Remove the directory and any parents created for it, unless it existed before the node.
+
+    Stops at the first folder that cannot be removed, for example because it is not empty.
+    """
     if before.get("existed"):
         return
     for folder in [root, *map(Path, before.get("made", []))]:

@@ -39,8 +39,8 @@ class DestructionRecorder:
     ) -> None:
         """Set up the recorder. `sync` flushes the system log.
 
-        `software` is the prefix under which `push` installed software for this node, or "" if there is none. That
-        software is removed as well.
+        `software` is the prefix under which `push` installed software for this node, or "" if there is none. The
+        teardown removes that software too, unless the operator asked to keep it.
         """
         self._directory = directory
         self._keystore = keystore

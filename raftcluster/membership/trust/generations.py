@@ -304,7 +304,7 @@ def _return(tables: WritableClusterTables, time: int, txid: str, node_id: str, p
 
 
 def check_key_accepted(member: Member, time: int) -> None:
-    """Raise `Rejected` if the member first missed a generation more than `MAX_ASLEEP_MS` ago, and is still asleep."""
+    """Raise `Rejected` if the member has been asleep for longer than `MAX_ASLEEP_MS`, so that its old key is void."""
     if _has_slept_too_long(member, time):
         raise rejected(
             "slept-too-long",
@@ -432,7 +432,10 @@ def exclude(tables: ClusterTables, generation: Generation, node_ids: Sequence[st
 
 
 def endorsement_needed(asleep: Sequence[Member]) -> Rejected:
-    """Return the error raised when too few voters can endorse a manifest. `asleep` lists those that cannot."""
+    """Return the error for a manifest that too few voters are able to endorse.
+
+    `asleep` lists the voters that cannot endorse it because they missed a generation.
+    """
     names = ", ".join(member.name for member in asleep)
     return rejected(
         "endorsement-needed",
@@ -802,7 +805,10 @@ def without(generation: Generation, node_id: str) -> Generation:
 
 
 def with_leaving(generation: Generation, node_id: str) -> Generation:
-    """Return a copy of the generation in which `node_id` gets no certificate, but endorses before it is removed."""
+    """Return a copy of the generation in which the member `node_id` is leaving.
+
+    Such a member gets no certificate. It endorses the generation, and is then removed.
+    """
     return replace(
         generation,
         members=_ids_without(generation.members, node_id),

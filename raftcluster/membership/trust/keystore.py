@@ -51,7 +51,7 @@ _PRIVATE_KEY: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class StoredTrust:
-    """Certificates and peers that a node starts with, until it reads newer ones from its tables."""
+    """The generations and peers that a node uses at startup, until it reads newer ones from its tables."""
 
     revision: int
     """The revision of the tables from which this data was taken."""
@@ -325,7 +325,7 @@ def _has_key_of(file: Path, roots: Sequence[bytes]) -> bool:
 
 
 def _keys_in(file: Path) -> list[bytes]:
-    """Return the PEM private keys found anywhere in a file of any size, or none if the file has been deleted."""
+    """Return the PEM private keys found anywhere in a file of any size. The list is empty if the file was deleted."""
     try:
         if file.stat().st_size == 0:
             return []

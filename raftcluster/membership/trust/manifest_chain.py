@@ -122,7 +122,10 @@ def _check_succession(previous_link: ManifestLink, previous: Manifest, link: Man
 
 
 def check_root(link: ManifestLink) -> None:
-    """Raise `chain-broken` unless the link's root belongs to the link's generation and signed its manifest."""
+    """Check that the link's root belongs to the link's generation, and that it signed the link's manifest.
+
+    Raises `Rejected` with the code `chain-broken` if not.
+    """
     manifest = link.content()
     try:
         subject = root_subject(link.root)

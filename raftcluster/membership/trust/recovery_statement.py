@@ -101,7 +101,10 @@ class RecoveryStatement:
     """Time of the recovery by the node's wall clock, in seconds since the epoch."""
 
     def signed(self, key: bytes, certificate: bytes) -> bytes:
-        """Sign the statement with a node's key (PEM), and pack it with the certificate that the node is known by."""
+        """Sign the statement with a node's `key` (PEM), and return it packed with the signature and `certificate`.
+
+        `certificate` is the one by which the node's former peers know it.
+        """
         return pack([list(astuple(self)), certificate, sign(key, self._message())])
 
     @classmethod
@@ -312,7 +315,7 @@ class RecoveryInquiry(Background):
         return self._poll_interval_s
 
     def _poll(self, view: ClusterView, cluster_id: str) -> None:
-        """Query each unlinked member, and each host that should be a member, whose next query is due."""
+        """Send the queries that are due. They go to members without a link, and to hosts that should be members."""
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: member for node_id, member in view.live().items() if node_id not in linked}
         outside = {name: address for name, address in self._listed.items() if view.named(name) is None}
@@ -377,7 +380,11 @@ class RecoveryInquiry(Background):
         )
 
     def _ask_outsider(self, name: str, address: Address, cluster_id: str) -> str:
-        """Query a host that should be a member, and return an alarm text if it runs another cluster."""
+        """Query a host that should be a member, and yield to its cluster if that takes precedence.
+
+        Returns an alarm text if the host runs another cluster, and otherwise "". There is no alarm for a host that is
+        not on the roster and has been repurposed for an unrelated cluster.
+        """
         greeting = self._greeting(address)
         others = {other: host for other, host in self.prevailing.items() if other != name}
         if greeting is not None and self._is_later_recovery(name, greeting):
