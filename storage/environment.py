@@ -63,7 +63,10 @@ Since py-lmdb 3, the default format depends on the environment.
 
 
 def database_names(transaction: Transaction) -> list[str]:
-    """Return the names of the databases visible to `transaction`. LMDB 1.0 stores them with a trailing NUL."""
+    """Return the names of the databases visible to `transaction`.
+
+    LMDB 1.0 stores each name with a trailing NUL, which is stripped.
+    """
     return [key.removesuffix(b"\0").decode() for key in transaction.cursor().iternext(keys=True, values=False)]
 
 

@@ -63,7 +63,7 @@ class _Segment:
     length: int
     """The size of the file."""
     last: int = 0
-    """The highest index of any entry appended to this segment."""
+    """The highest index of any entry appended to this segment. A "reset" record in a later segment sets it to 0."""
 
 
 @dataclass(slots=True)
@@ -516,14 +516,17 @@ class LogStore:
 
 
 def _write_at(file: int, data: bytes, offset: int) -> None:
-    """Write all of `data`. After a short `pwrite`, such as on a full disk, the next call reports the error."""
+    """Write all of `data` at `offset`, or raise `OSError`.
+
+    A short `pwrite`, such as on a full disk, is followed by another one, which then raises the error.
+    """
     written = 0
     while written < len(data):
         written += os.pwrite(file, data[written:] if written else data, offset + written)
 
 
 def _erase(file: int, start: int, stop: int) -> None:
-    """Zero out the frame from `start` to `stop`.
+    """Zero out the bytes from `start` to `stop`, which may hold a torn frame.
 
     The writes are ordered so that an interruption leaves either no frame or a torn one at `start`.
     """

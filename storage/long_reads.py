@@ -155,7 +155,7 @@ class LongReads:
 
     @contextmanager
     def _step(self, read: _Read) -> Iterator[None]:
-        """Keep the view of `read` valid during the block. Raise an error if it was already aborted or closed."""
+        """Keep the view of `read` valid during the block. Raise if the read was aborted or its tables were closed."""
         with self.lock, read.lock:
             self._check_open()
             if read.error is not None:

@@ -65,8 +65,8 @@ class InvalidSnapshot(Exception):
 def validated(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
     """Validate and yield the chunks of a received snapshot, one at a time.
 
-    Table names and types must be valid, and keys must be 1 to 511 bytes long and in ascending order. Raises
-    `InvalidSnapshot` otherwise, and in place of any exception that `chunks` raises.
+    Table names must be valid, and keys and values must be bytes. Keys must be 1 to 511 bytes long and in ascending
+    order. Raises `InvalidSnapshot` otherwise, and in place of any exception that `chunks` raises.
     """
     last: dict[str, bytes] = {}
     longest = limits.KEY_BYTES

@@ -15,7 +15,7 @@ from typing import Final
 from raftcluster.internal.limits import MIB
 
 PIECE_BYTES: Final = MIB
-"""Number of bytes read per step, which takes 8 ms on a cloud volume."""
+"""Number of bytes read per step. Reading that much takes 8 ms on a cloud volume."""
 MEMORY_SHARE: Final = 0.5
 """Maximum size of a file to preload, as a fraction of the host's memory. Other programs need memory too."""
 OWN_CGROUPS: Final = Path("/proc/self/cgroup")

@@ -34,7 +34,8 @@ class SectorFile:
         every such mixture must be valid content.
 
         Raises:
-            StorageRefusal: The file cannot be written. The subclass indicates why.
+            MissingPrivilege: This user may not write to the file, or the file system is read-only.
+            StorageRefusal: The file cannot be written for another reason, such as a full disk (`StorageFull`).
         """
         padded = [_padded(part) for part in parts]
         stored = self._stored

@@ -88,7 +88,8 @@ def frame(sequence: int, records: Sequence[Record | list[Any]]) -> bytes:
 def frames(data: bytes, sequence: int) -> Iterator[tuple[SegmentPosition, list[Any]]]:
     """Decode the complete frames of a segment whose first frame has the number `sequence`.
 
-    Yields the position after each frame, and its records. Raises `Damage` for a valid frame without valid records.
+    For each frame, yields the position after it and its records. Raises `Damage` if a frame's checksum is correct but
+    its payload is not a list of records.
     """
     position = SegmentPosition(0, sequence)
     while (payload := _payload(data, position)) is not None:
@@ -225,7 +226,7 @@ class Replay:
         self.newest = 0
         """The offset of the last frame in the last segment."""
         self.last_appended = 0
-        """The greatest index of an entry that was appended in the last segment."""
+        """The highest index of an entry appended in the last segment, ignoring those before a "reset" record."""
         # The sequence number expected of the next frame.
         self._next_sequence = 0
         # The entries read so far. If a segment is missing, only those after it.

@@ -30,7 +30,7 @@ PAGING_ROWS: Final = 100
 PAGING_TABLE_ROWS: Final = 100_000
 """Minimum number of rows in a table for its scans to be treated as pages of a longer read (see `PAGING_ROWS`)."""
 SAMPLE_ROWS: Final = 256
-"""Number of rows sampled to estimate the size of a table."""
+"""Maximum number of rows sampled to estimate the size of a table."""
 ROW_WIRE_BYTES: Final = 5
 """Overhead of a small row in a snapshot, in addition to its key and value."""
 
@@ -187,7 +187,7 @@ class View:
         }
 
     def estimate_bytes(self, table: str) -> int:
-        """Estimate the table's size in a snapshot, in bytes. A row that is also in a run counts twice."""
+        """Estimate the table's size in a snapshot, in bytes. Each version of a row in a run counts as an extra row."""
         sample = take_rows(islice(self.rows(table), SAMPLE_ROWS), limits.SNAPSHOT_CHUNK_BYTES)
         if not sample:
             return 0

@@ -79,7 +79,7 @@ class Acceptor:
         self._free_slots |= slots
 
     def serve(self, sock: Socket, host: str, on_authenticated: Callable[[], None]) -> None:
-        """Serve a new connection from `host` until it ends or, if it is a link, has been passed to `on_link`.
+        """Serve a new connection from `host` until it ends. A link is passed to `on_link` instead.
 
         `on_authenticated` is called after the handshake, just before the handler runs. It is not called for a link.
         Errors caused by the peer are logged.

@@ -48,9 +48,9 @@ def dial_member(
 
 
 def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
-    """Ask a peer with an untrusted root for its cluster id.
+    """Ask a peer with an untrusted root for its cluster id, in order to give a clearer error than "untrusted".
 
-    Raises a clearer `Refused` if the peer belongs to another cluster, or to none.
+    Raises `Refused` if the peer belongs to another cluster, or to none.
     """
     try:
         stream = _dial(address, origin, tls.unverified())

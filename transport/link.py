@@ -215,7 +215,7 @@ class Link:
         )
 
     def _encrypt(self) -> None:
-        """Encrypt up to `_WRITE_BYTES` of the queue: small frames share TLS records, a large frame is split."""
+        """Encrypt up to `_WRITE_BYTES` of the queue. Small frames share TLS records, and a large frame is split."""
         first = self._queue.popleft()
         if len(first) > _WRITE_BYTES:
             view = memoryview(first)

@@ -23,7 +23,7 @@ from raftcluster.transport.refusals import LOGGER
 from raftcluster.transport.sockets import Socket
 
 _NO_DESCRIPTORS_SECONDS: Final = 0.2
-"""How long to pause accepting when the process is out of file descriptors."""
+"""How long to pause after `accept` has failed, typically because the process is out of file descriptors."""
 _IDLE_SECONDS: Final = 5.0
 """Poll timeout of the accept thread, so that it reports to its supervisor even if no connection arrives."""
 
