@@ -21,7 +21,8 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     path = data_directory()
     node = host_teardown.describe(path)
     if node is None:
-        nothing = {"changed": False, "event_id": None, "node": None, "cluster": None, "losses": [], "notes": []}
+        nothing: dict[str, object] = {"changed": False, "event_id": None, "node": None, "cluster": None}
+        nothing |= {"losses": [], "notes": []}
         output.result({**nothing, "steps": []} if dry_run else nothing, f"nothing to do: {path} holds no node")
         return
     call = control().teardown.destroy_this_host
