@@ -18,13 +18,13 @@ Run a cluster of hosts that share data, such as one greylist for Postfix.
 
 Form a cluster, and add hosts:
   init --name CLUSTER       On the first host: create the cluster.
-  invite HOST               On a member: print a token that lets HOST join.
-  join MEMBER:PORT          On the new host: join, with that token.
+  members add HOST          On a member: print a token that lets HOST join.
+  join MEMBER               On the new host: join, with that token.
   serve                     On every host, after init or join: run the node.
   setup                     Or install and form a whole cluster over SSH.
 Look at the cluster:
   status                    Show its state, and how to fix any problem.
-  members                   List its hosts.
+  members list              List its hosts.
 Remove hosts:
   members remove HOST       Remove HOST, whether it is running or not.
   members replace OLD NEW   Remove OLD, and print a token that lets NEW join.
@@ -46,7 +46,7 @@ _REMOVE: Final = (
 _SUGGESTIONS: Final = {
     **dict.fromkeys(("remove", "rm", "delete", "evict", "kick", "leave"), _REMOVE),
     "replace": "To replace a host, run `raftcluster members replace OLD NEW` on any member.",
-    **dict.fromkeys(("list", "ls", "member", "nodes", "hosts"), "To list the hosts, run `raftcluster members`."),
+    **dict.fromkeys(("list", "ls", "member", "nodes", "hosts"), "To list the hosts, run `raftcluster members list`."),
     **dict.fromkeys(("create", "bootstrap"), "To create a cluster, run `raftcluster init --name CLUSTER`."),
     **dict.fromkeys(("start", "run"), "To run the node in the foreground, run `raftcluster serve`."),
     **dict.fromkeys(("reset", "clear"), "To clear a removed host, run `raftcluster destroy --this-host` on it."),

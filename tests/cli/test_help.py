@@ -41,7 +41,7 @@ def test_the_help_shows_the_everyday_commands_as_they_are() -> None:
     usages = [usage for row in rows for usage in row.split(", ")]
     for usage in usages:
         assert_exists(usage)
-    work = "init, join, serve, status, members remove, members replace, destroy --this-host, destroy --every, greylist"
+    work = "init, members add, join, status, members remove, members replace, destroy --this, destroy --every, greylist"
     for wanted in work.split(", "):
         assert any(usage.startswith(wanted) for usage in usages), wanted
 
@@ -63,7 +63,7 @@ def test_each_name_leads_to_its_command() -> None:
         ("leave", "members remove HOST"),
         ("leave", "destroy --this-host"),
         ("replace", "members replace OLD NEW"),
-        ("list", "members"),
+        ("list", "members list"),
         ("create", "init"),
         ("start", "serve"),
         ("teardown", "destroy --every-node"),
