@@ -127,7 +127,9 @@ def _show_status(status: NodeStatus) -> None:
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
     facts = {
         "node": f"{status['name']} ({status['id']})",
-        "cluster": f"{status['cluster']} ({status['cluster_id']})" if "cluster" in status else status["cluster_id"],
+        "cluster": f"{cluster} ({status['cluster_id']})"
+        if (cluster := status.get("cluster"))
+        else status["cluster_id"],
         "role": status["role"],
         "leader": leader or "none: no quorum, or an election is in progress",
         "preferred": ", ".join(status.get("preferred", ())),
