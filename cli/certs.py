@@ -60,13 +60,26 @@ def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) ->
     The cluster keeps working during the renewal.
     """
     if abort:
-        number = control().certs.abort(reason=reason, author=author())
+        number = _abort(reason)
     else:
         number = _start(exclude, reason, 0 if no_wait else WAIT_SECONDS)
         if not no_wait:
             _wait(control().certs, number)
     state = "given up" if abort else "begun" if no_wait else "in force"
     output.result({"generation": number, "state": state}, f"generation {number}: {state}")
+
+
+def _abort(reason: str) -> int:
+    """Abort the pending generation and return its number, or that of the newest one if it is already aborted."""
+    try:
+        return control().certs.abort(reason=reason, author=author())
+    except Rejected as error:
+        if error.code != "not-under-way":
+            raise
+        newest = max(control().certs.show()["generations"], key=lambda each: each["generation"])
+        if newest["phase"] != "aborted":
+            raise
+        return newest["generation"]
 
 
 def _start(exclude: tuple[str, ...], reason: str, seconds: float) -> int:

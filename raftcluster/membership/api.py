@@ -11,8 +11,8 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Literal
 
@@ -20,6 +20,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import InProgress, OutcomeUnknown, Rejected, Removed, TryAgain, Unavailable
 from raftcluster.internal.arguments import is_address, plain_name, to_count, to_names
 from raftcluster.internal.host import Host
+from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.repetitions import is_repetition
 from raftcluster.internal.retries.request_ids import draws_one_id, exempt_from_once, outside_once
 from raftcluster.internal.waiting.aio import twin
@@ -877,21 +878,6 @@ def propose(host: Host, command: Value) -> Value:
 def check_note(author: str, reason: str) -> None:
     """Raise `Rejected` if the audit trail would not accept `author` or `reason`."""
     attributed(None, author, "", reason)
-
-
-@contextmanager
-def committed(change: str) -> Iterator[None]:
-    """Wrap the steps that follow the commit of `change`, converting `Unavailable` into `InProgress`.
-
-    `Unavailable` would wrongly tell the caller that nothing was applied.
-    """
-    try:
-        yield
-    except InProgress:
-        raise
-    except Unavailable as error:
-        text = f"{change} is committed, but the command did not finish: {error.message}"
-        raise InProgress(text, subject=error.subject, remedy="run the command again") from error
 
 
 def administer(host: Host, command: Value, author: str, reason: str) -> Value:

@@ -206,7 +206,7 @@ class Certs:
 
     @draws_one_id
     def abort(self, *, reason: str = "", author: str = "") -> int:
-        """Abort the pending generation, and return its number. Nothing changes if the newest one is already aborted.
+        """Abort the pending generation, and return its number.
 
         Raises:
             Rejected: No generation is pending (code `not-under-way`), or its certificates have already been issued
@@ -214,10 +214,6 @@ class Certs:
         """
         pending = read(self._host).pending
         if pending is None:
-            generations = self._host.query(MACHINE, lambda tables, now: ClusterTables(tables).generations())
-            newest = max(generations, key=lambda generation: generation.number, default=None)
-            if newest is not None and newest.phase == "aborted":
-                return newest.number
             raise rejected("not-under-way", "no generation is in progress", remedy="nothing to do")
         why = f": {reason}" if reason else ""
         command = ["abort", pending.number, f"an administrator has asked for it{why}"]

@@ -22,6 +22,7 @@ from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import BatchCompletion, Completion, Consistency, Errors, Host
 from raftcluster.internal.machines.scoped_tables import run_scoped
+from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import draws_one_id, from_uuid, request_id
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.internal.waiting.leaders import LeaderCallback, Leaders
@@ -32,7 +33,7 @@ from raftcluster.lifecycle.backup.schedule import ScheduledBackups
 from raftcluster.lifecycle.destruction import ClusterDestruction
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.machine import ReadTables
-from raftcluster.membership.api import Members, Tokens, administer, committed
+from raftcluster.membership.api import Members, Tokens, administer
 from raftcluster.membership.certs import Certs
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.temporary import try_again

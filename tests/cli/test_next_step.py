@@ -230,7 +230,7 @@ def test_what_needs_a_host_that_is_away_is_refused_at_once_and_the_host_can_foll
     assert hosts.step("mx1")["command"] == START
     for command in (["destroy", "--dry-run"], ["certs", "rotate"]):
         refused = run(hosts.folder / "mx2", *command)
-        assert refused.returncode == 4
+        assert refused.returncode == 5
         assert "mx1 has given up its vote" in refused.stderr
 
     hosts.take(step["if_gone"])

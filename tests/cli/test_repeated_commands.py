@@ -136,6 +136,17 @@ def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
         cluster[0].members.set_role("mx1", "voter", deadline=0)
 
 
+def test_a_renewal_waits_for_an_interrupted_one_and_is_aborted_once(form: Any) -> None:
+    cluster = form(3)
+    here, certs = cluster.path(0), cluster[0].certs
+    output(here, "certs rotate --abort", Rejected.exit_code)
+    interrupted = certs.rotate()
+    assert f"generation {interrupted + 1}: in force" in output(here, "certs rotate")
+    cluster.stop(2)
+    certs.rotate()  # It waits for mx2.
+    assert output(here, "certs rotate --abort") == output(here, "certs rotate --abort")
+
+
 def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
     cluster = form(3)
     here, node = cluster.path(0), cluster[0]

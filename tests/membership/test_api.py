@@ -115,7 +115,6 @@ def test_certificates_of_the_generation_in_force(host: LocalHost) -> None:
     with pytest.raises(Rejected) as caught:
         Certs(host).rotate()
     assert code(caught) == "generation-under-way" and caught.type is TryAgain
-    assert Certs(host).abort() == Certs(host).abort() == 2
 
 
 def test_moving_and_removing(host: LocalHost) -> None:

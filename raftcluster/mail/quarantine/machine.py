@@ -45,7 +45,7 @@ from typing import Final, Literal, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.machines.feature_gate import GatedMachine
@@ -134,7 +134,7 @@ class AlreadyDelivered(Rejected):
     code = "quarantine-delivered"
 
 
-class Claimed(Rejected):
+class Claimed(TryAgain, Rejected):  # `KINDS` lists the direct subclasses of `Rejected`.
     """Another caller is delivering the message to this recipient."""
 
     code = "quarantine-claimed"

@@ -17,6 +17,7 @@ from raftcluster.errors import InProgress, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import to_count
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.retries.commitment import committed
 from raftcluster.internal.retries.request_ids import draws_one_id, outside_once
 from raftcluster.internal.throttling.duty_cycle import rest_after
 from raftcluster.internal.waiting.aio import twin
@@ -217,6 +218,12 @@ class Records:
         call_deadline = min(deadline, limits.CALL_SECONDS)
         selections = {str(each): each for each in map(self._selected, _spellings(named))}
         keys = [self._propose_forget(each, author, reason, call_deadline) for each in selections.values()]
+        named_selection = next(iter(selections))
+        with committed(f"forgetting {named_selection}"):
+            yield from self._sweep(keys, named_selection, end)
+
+    def _sweep(self, keys: list[bytes], named: str, end: float) -> Iterator[dict[str, Value]]:
+        """Delete the records that the tombstones with these `keys` select, and yield the progress."""
         waited_at = time.monotonic()
         totals = self._host.query(NAME, lambda tables, _: read_totals(tables))
         mail_at = -math.inf
@@ -226,7 +233,7 @@ class Records:
             stones = [each for each in found if each is not None]
             searched = min((each.searched for each in stones), default=1.0)
             forgotten = sum(each.forgot for each in stones)
-            yield {"forgotten": forgotten, "named": next(iter(selections)), "searched": searched}
+            yield {"forgotten": forgotten, "named": named, "searched": searched}
             if searched == 1:
                 return
             began = time.monotonic()
