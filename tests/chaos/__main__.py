@@ -16,6 +16,9 @@
     ./run chaos --stories N [--seed N] [--at-once N] [--no-shrink]
     ./run chaos --story '2 firewall: stop mx1, kill mx2' ...
         Play the stories of N seeds, or the given ones: faults in a row, and an operator who follows the advice.
+    ./run chaos --histories N [--seed N] [--at-once N] [--no-shrink]
+    ./run chaos --history '4: remove mx4 lost-after mx3, destroy mx1 twice' ...
+        Likewise for histories: membership commands that are mistyped, repeated, interrupted or hit by a failing host.
 
 A short run (at least 60 s) injects every kind of fault once; a member joins and leaves again, and a node is away until
 only a snapshot can help it. `--long` takes at least ten minutes and two hundred faults, some of which last for up to
@@ -41,7 +44,10 @@ from tests.chaos.counting import counting
 from tests.chaos.distance import distance, distant_failovers
 from tests.chaos.failover import failover
 from tests.chaos.faults import KINDS
+from tests.chaos.histories import history
+from tests.chaos.histories.player import Player
 from tests.chaos.power import power
+from tests.chaos.stories.events import Events
 from tests.chaos.stories.runner import stories
 from tests.chaos.stories.story import generate, parse
 from tests.chaos.timing import matrix
@@ -79,6 +85,10 @@ def main() -> int:
     parser.add_argument("--distance", action="store_true", help="only hosts at a distance; see `distance`")
     parser.add_argument("--stories", type=int, default=0, metavar="N", help="only the stories of N seeds, from --seed")
     parser.add_argument("--story", type=parse, action="append", default=[], metavar="TEXT", help="only this story")
+    parser.add_argument("--histories", type=int, default=0, metavar="N", help="only the histories of N seeds")
+    parser.add_argument(
+        "--history", type=history.parse, action="append", default=[], metavar="TEXT", help="only this history"
+    )
     parser.add_argument("--at-once", type=int, default=6, metavar="N", help="stories side by side (default: 6)")
     parser.add_argument("--no-shrink", action="store_true", help="report a failing story as it is")
     wanted = parser.parse_args()
@@ -91,13 +101,20 @@ def main() -> int:
     kills = wanted.failover or wanted.kills
     length = f"{kills} leaders killed" if kills else "exact timing" if wanted.matrix else f"{seconds:g} s"
     chosen = [*wanted.story, *map(generate, range(wanted.seed, wanted.seed + wanted.stories))]
+    histories = [*wanted.history, *map(history.generate, range(wanted.seed, wanted.seed + wanted.histories))]
+    if chosen and histories:
+        parser.error("choose either stories or histories")
     extent = f"{len(chosen)} stories" if chosen else f"{wanted.nodes} nodes, {length}"
+    if histories:
+        extent = f"{len(histories)} histories"
     print(f"chaos: seed {wanted.seed}, {extent}", flush=True)
     directory = Path(tempfile.mkdtemp(prefix="raftcluster-chaos-"))
     good = False
     try:
         if chosen:
-            good = stories(directory, chosen, wanted.at_once, shrinks=not wanted.no_shrink)
+            good = stories(directory, Events, chosen, wanted.at_once, shrinks=not wanted.no_shrink)
+        elif histories:
+            good = stories(directory, Player, histories, wanted.at_once, shrinks=not wanted.no_shrink)
         elif wanted.failover and wanted.distance:
             distant_failovers(directory, wanted.seed, wanted.failover)
             good = True

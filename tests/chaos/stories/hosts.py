@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import itertools
 import json
 import os
 import select
@@ -71,6 +72,14 @@ class Outcome(NamedTuple):
     code: int
     output: str = ""
     errors: str = ""
+
+
+def outcome_of(command: Child, seconds: float) -> Outcome:
+    """Wait for a command to end. Raise `subprocess.TimeoutExpired` if it had to be killed."""
+    try:
+        return Outcome(command.process.wait(seconds), "\n".join(command.rest()), command.tail())
+    finally:
+        command.kill()
 
 
 def prepare(folder: Path) -> None:
@@ -148,6 +157,7 @@ class Host(Machine):
         }
         self._bridge = bridge
         self._node: Child | None = None
+        self._command_numbers = itertools.count()
         self._log = folder.with_suffix(".log")
         (folder / "fstab").touch()
         (folder / "unit").write_text(unit("raftcluster", DIRECTORY, ""))
@@ -162,15 +172,15 @@ class Host(Machine):
 
     def run(self, words: list[str], typed: str, seconds: float = COMMAND_SECONDS) -> Outcome:
         """Run `raftcluster` with these arguments, and with `typed` as its input."""
-        errors = self.folder / "errors"
-        errors.unlink(missing_ok=True)
+        return outcome_of(self.launch(words, typed), seconds)
+
+    def launch(self, words: list[str], typed: str) -> Child:
+        """Like `run`, but do not wait for the command."""
+        errors = self.folder / f"errors-{next(self._command_numbers)}"
         child = ForkedChild(self.name, [COMMAND, *words], errors, env=self._environment(), pipes=True)
-        try:
-            with suppress(BrokenPipeError), child.process.stdin as keyboard:
-                keyboard.write(typed + "\n")
-            return Outcome(child.process.wait(seconds), "\n".join(child.rest()), child.tail())
-        finally:
-            child.kill()
+        with suppress(BrokenPipeError), child.process.stdin as keyboard:
+            keyboard.write(typed + "\n")
+        return child
 
     def status(self) -> NodeStatus | None:
         """Return the node's status, or None if no node answers."""
@@ -217,10 +227,15 @@ class Host(Machine):
         """This is true if the node has ended by itself."""
         return self._node is not None and not self.is_running
 
+    @property
+    def exit_code(self) -> int | None:
+        """The exit code of a node that has ended by itself."""
+        return None if self._node is None else self._node.process.poll()
+
     def _is_restarted(self) -> bool:
         """Return True if the unit would now start the node again. Starts that are sure to fail would only cost time."""
-        code = None if self._node is None else self._node.process.poll()
-        return code not in (None, *FINAL_EXIT_CODES) and "read-only" not in self.faults and not self._is_corrupt
+        is_final = self.exit_code in (None, *FINAL_EXIT_CODES)
+        return not is_final and "read-only" not in self.faults and not self._is_corrupt
 
     @property
     def has_data(self) -> bool:
@@ -242,7 +257,8 @@ class Host(Machine):
     @property
     def can_start(self) -> bool:
         """This is the condition of the unit."""
-        return (self.data / "VERSION").exists() or "RAFTCLUSTER_PEERS" in self.variables
+        has_node = any((self.data / name).exists() for name in ("VERSION", "DESTROYED"))
+        return has_node or "RAFTCLUSTER_PEERS" in self.variables
 
     def start(self) -> Outcome:
         """Start the node, and wait until it reports that it is ready, or ends."""

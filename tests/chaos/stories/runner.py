@@ -1,4 +1,4 @@
-"""Plays stories side by side, shrinks one that fails, and reports."""
+"""Plays stories or histories side by side, shrinks one that fails, and reports."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from tests.chaos.stories.events import Events
 from tests.chaos.stories.hosts import prepare
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.site import StorySite, interrupted, pause
@@ -32,14 +31,21 @@ class Failure(NamedTuple):
     folder: Path
 
 
-def stories(directory: Path, chosen: Sequence[Story], at_once: int, *, shrinks: bool) -> bool:
+class Player(Protocol):
+    def __init__(self, story: Story, site: StorySite) -> None: ...
+
+    def play(self) -> int:
+        """Return the number of items whose loss was unavoidable, or raise `Violation`."""
+
+
+def stories(directory: Path, player: type[Player], chosen: Sequence[Story], at_once: int, *, shrinks: bool) -> bool:
     """Return True if all stories keep the rules. The logs and data of the others stay in `directory`."""
     prepare(directory)
     failures = []
     excused = []
     pool = ThreadPoolExecutor(at_once)
     try:
-        playing = {pool.submit(play, directory, story): story for story in chosen}
+        playing = {pool.submit(play, directory, player, story): story for story in chosen}
         for done in as_completed(playing):
             result = done.result()
             if isinstance(result, Failure):
@@ -54,14 +60,14 @@ def stories(directory: Path, chosen: Sequence[Story], at_once: int, *, shrinks: 
         print(f"stories: {len(chosen)} run, {len(chosen) - len(failures)} passed, {len(failures)} failed", flush=True)
         if failures:
             shortest = min(failures, key=lambda each: len(each.story.events))
-            _report(shrink(shortest, partial(pool.map, partial(play, directory))) if shrinks else shortest)
+            _report(shrink(shortest, partial(pool.map, partial(play, directory, player))) if shrinks else shortest)
     finally:
         interrupted.set()
         pool.shutdown(cancel_futures=True)
     return not failures
 
 
-def play(directory: Path, story: Story) -> Failure | int:
+def play(directory: Path, player: type[Player], story: Story) -> Failure | int:
     """Return the story's failure, or else the number of items whose loss was unavoidable."""
     with _beginning:
         pause(STAGGER_SECONDS)
@@ -69,7 +75,7 @@ def play(directory: Path, story: Story) -> Failure | int:
     try:
         with closing(StorySite(story, folder)) as site:
             site.note(f"# {story}")
-            excused = Events(story, site).play()
+            excused = player(story, site).play()
     except Violation as violation:
         return Failure(story, violation.rule, str(violation), folder)
     except Exception:  # noqa: BLE001 - the other stories go on
@@ -91,4 +97,4 @@ def _report(failure: Failure) -> None:
     print((failure.folder / "transcript").read_text())
     print(f"Broken rule: {failure.rule.value}" if failure.rule else "The story could not be played.")
     print(failure.text)
-    print(f"To repeat it: ./run chaos --story '{failure.story}'", flush=True)
+    print(f"To repeat it: ./run chaos {failure.story.option} '{failure.story}'", flush=True)

@@ -25,12 +25,12 @@ def pause(seconds: float) -> None:
         raise KeyboardInterrupt
 
 
-def looks(seconds: float) -> Iterator[None]:
+def looks(seconds: float, interval: float = LOOK_SECONDS) -> Iterator[None]:
     """Yield at once, and then now and then until the time is over."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         yield
-        pause(LOOK_SECONDS)
+        pause(interval)
 
 
 class StorySite:
@@ -127,7 +127,7 @@ class StorySite:
 
     def wait_for_role(self, host: Host) -> None:
         """Give a host that has just started some time to find a leader, and to get its vote if it is to have one."""
-        for _ in looks(JOIN_SECONDS):
+        for _ in looks(JOIN_SECONDS, LOOK_SECONDS / 3):
             if (status := host.status()) and status["leader"] and status["role"] != "learner":
                 return
 

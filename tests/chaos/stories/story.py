@@ -72,6 +72,9 @@ class Story:
     traits: tuple[str, ...]
     events: tuple[Event, ...] = ()
 
+    option = "--story"
+    """The option of `./run chaos` that takes the text."""
+
     def __str__(self) -> str:
         return f"{' '.join([str(self.voters), *self.traits])}: {', '.join(map(str, self.events))}"
 

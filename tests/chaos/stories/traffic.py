@@ -178,7 +178,7 @@ class Traffic:
     def _use(self, host: Host) -> bool:
         """Return True if the host accepts a change. It must accept all traffic, or stop saying OK."""
         for _ in looks(FALSE_OK_SECONDS):
-            is_changed = self._change(host) is not None
+            is_changed = self.change(host) is not None
             done = {"change": is_changed}
             if host.handles_mail:
                 done |= {"check": self._check(host), "message": is_changed and self.hold(host)}
@@ -186,7 +186,8 @@ class Traffic:
                 return is_changed
         raise Violation(Rule.TRUE_OK, f"{host.name} says OK, but does not accept all traffic: {done}")
 
-    def _change(self, host: Host) -> str | None:
+    def change(self, host: Host) -> str | None:
+        """Offer a change to the host. Return its key if it was acknowledged."""
         key = f"change/{host.name}-{next(self._words)}"
         try:
             host.client.config.set(key, 1, deadline=CHANGE_SECONDS)
@@ -211,7 +212,7 @@ class Traffic:
 
     def _are_split(self, one: Host, other: Host) -> bool:
         """Return True if `other` accepts a change without having one that `one` has accepted before."""
-        if (key := self._change(one)) and self._change(other):
+        if (key := self.change(one)) and self.change(other):
             with suppress(RaftclusterError):
                 return not other.client.config.keys(key, consistency="linearizable")
         return False

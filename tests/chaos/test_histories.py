@@ -1,0 +1,32 @@
+"""The choice of histories, and their text."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.chaos.histories.goals import Goals
+from tests.chaos.histories.history import COMMANDS, MANNERS, MISHAPS, generate, parse
+
+HISTORIES = [generate(seed) for seed in range(1000)]
+
+
+def test_the_seeds_run_every_command_in_every_manner_that_fits_all() -> None:
+    pairs = {(step.command, step.manner) for history in HISTORIES for step in history.events}
+    assert pairs >= {(command, manner) for command in COMMANDS for manner in (*MANNERS, "down", "crash")}
+    assert pairs >= {(command, manner) for command in ("remove", "replace", "join", "role") for manner in MISHAPS}
+    assert set(COMMANDS) <= set(vars(Goals))
+
+
+def test_five_of_any_thirty_seeds_use_nftables() -> None:
+    for first in range(30):
+        assert sum("firewall" in each.traits for each in HISTORIES[first : first + 30]) == 5
+
+
+def test_the_text_of_a_history_repeats_it() -> None:
+    assert [parse(str(history)) for history in HISTORIES] == HISTORIES
+
+
+@pytest.mark.parametrize("text", ["", "5:", "2 roster:", "2: remove mx1", "2: remove mx1 down", "2: stop mx1 once"])
+def test_a_wrong_text_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"not a history|values"):
+        parse(text)
