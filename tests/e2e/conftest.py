@@ -26,6 +26,7 @@ LONGEST = (
     "test_firewall.py",
     "test_quickstart.py",
     "test_stories.py",
+    "test_histories.py",
     "test_destroy.py",
     "test_power_loss.py",
 )

@@ -116,6 +116,7 @@ class Goals:
         def follow_up(done: Outcome) -> None:
             if self._terminal.run(host, self._join(host, token, "voter").line, token).code == 0:
                 raise Violation(Rule.TRUE_ERROR, f"{host.name} has joined with a revoked token")
+            self._clearing.clear(host)  # A join stores its key before it can learn that the token is revoked.
 
         mistakes = ["tokens revoke 0123456789abcdef", "tokens revoke ''"]
         return Goal(f"tokens revoke {token_id}", lambda view: token_id not in view.tokens, mistakes, follow_up)
