@@ -131,7 +131,7 @@ class LinkInfo:
     queued: int
     """Number of bytes accepted by `send` but not yet handed to the kernel."""
     hello: Mapping[str, Value]
-    """The peer's description of itself, such as its product and schema. It is never used to identify the peer."""
+    """The peer's hello, with fields such as its product and schema. It is never used to identify the peer."""
     distance: float | None = None
     """Minimum round-trip time over the last few minutes in seconds, as measured by the kernel, or None."""
     line_round_trip: float = 0.0

@@ -59,7 +59,10 @@ class SocketFile:
         return listener
 
     def renew(self) -> sockets.Socket | None:
-        """If the file is gone and can be recreated, return a replacement listener. Otherwise return None."""
+        """If the file is gone, or a dead socket has replaced it, recreate it and return the new listener.
+
+        Returns None if the file is intact or cannot be recreated yet.
+        """
         try:
             found = _file_id(self._absolute)
         except OSError:

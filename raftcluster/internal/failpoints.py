@@ -94,7 +94,7 @@ def arm(name: str | None, count: int = 1) -> None:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment variables that arm the same failpoint in a child process."""
+    """Return the environment variables that arm the same failpoint in a child process, with a count of 1."""
     return {} if _armed is None else {VARIABLE: _armed}
 
 

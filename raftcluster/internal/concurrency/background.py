@@ -52,7 +52,10 @@ class Background(ABC):
         self._thread_lock = threading.Lock()
 
     def start(self) -> None:
-        """Start the thread, unless it was already started or closed. Raises `RuntimeError` if the OS refuses."""
+        """Start the thread, unless it is not needed, or was already started or closed.
+
+        Raises `RuntimeError` if the OS cannot start a thread.
+        """
         with self._thread_lock:
             if self._is_needed and self._thread is None and not self._closed.is_set():
                 thread = self._supervised.new_thread(self._run)

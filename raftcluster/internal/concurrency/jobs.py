@@ -99,7 +99,7 @@ class Job:
             jobs: The jobs of the node.
             effect: The start of the alarm's text, such as "no backup is made".
             code: The code of the alarm.
-            remedy: What to do, unless the alarm with that code already has a remedy.
+            remedy: Advice to append to the alarm's text. Omit it if the alarm with that code has its own remedy.
             patience: Minimum number of seconds before an alarm is raised, for a job that is inherently slow.
             probe: Does as much of the job as possible without a client and without lasting effects, and raises an
                 exception on failure. It may block. Required for a job that only fails on behalf of clients.

@@ -54,7 +54,7 @@ class Condition(NamedTuple):
     members: Sequence[str] = ()
     """The members known to `host`, if the condition refers to them.
 
-    While a host's node is stopped, its status lists them nowhere else.
+    They are included because the status of a stopped node does not list them anywhere else.
     """
     summary: str = ""
     """If given, replaces the names of the `members` in the text."""

@@ -21,6 +21,10 @@ class _KeepsResults(Protocol):
 
 
 def is_repetition(host: Host, ident: bytes | None = None) -> bool:
-    """Return True if the node has a result for the request id, which defaults to that of the next command."""
+    """Return True if a command with the request id `ident` would be answered without being executed.
+
+    `ident` defaults to the id of the next command. Returns False if there is no id, or if `host` cannot look up
+    results.
+    """
     ident = ident or upcoming_id()
     return ident is not None and isinstance(host, _KeepsResults) and host.has_result(ident)

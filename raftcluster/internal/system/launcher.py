@@ -170,13 +170,13 @@ def _has_service(directory: str) -> bool:
 
 
 def _supervise_script(directory: str) -> str:
-    """Return the script that `raftcluster push` installed to run the node in this directory, or "" if there is none."""
+    """Return the shell-quoted path of the script that `raftcluster push` installed to run this node, or "" if none."""
     script = _push_prefix() / "supervise"
     return shlex.quote(str(script)) if is_installed_for(directory) and exists(script) else ""
 
 
 def _push_prefix() -> Path:
-    """Return the installation prefix, assuming that `raftcluster push` installed this in PREFIX/releases/ID/venv."""
+    """Return the installation prefix, assuming that this process runs from PREFIX/releases/ID/venv, as after a push."""
     return Path(sys.prefix).parent.parent.parent
 
 

@@ -58,7 +58,7 @@ class Trimmer(Background):
 
 @contextmanager
 def rare_collections() -> Iterator[None]:
-    """Collect cyclic garbage only every `COLLECT` objects, and exempt the objects that already exist.
+    """Run the garbage collector only once per `COLLECT` new objects during the block, and freeze the existing objects.
 
     This is for a process that only runs a node. Greylist checks create no cycles, and searching for cycles every 700
     objects cost 1.7 of the 5.7 us that a caller spends on a check.

@@ -339,7 +339,10 @@ class Mailbox:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], after: Callable[[], None] = lambda: None
     ) -> None:
-        """Create a mailbox that, on `loop`, calls `deliver(*item)` for each item and `after()` once none is left."""
+        """Create a mailbox for `loop`.
+
+        The loop calls `deliver(*item)` for each item, and then `after()` once the mailbox is empty.
+        """
         self.loop = loop
         self._deliver = deliver
         self._after = after

@@ -34,7 +34,7 @@ POLL_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 0.1
 """Delay before a waiter retries when the cluster or the node did not answer."""
 SHORTEST_PAUSE_SECONDS: Final = 0.01
-"""Delay after an unsuccessful attempt, because the time on the waiter's node may be ahead of the leader's."""
+"""Delay after an unsuccessful attempt. An attempt may come too early if this node's time is ahead of the leader's."""
 INVITED: Final = 8
 """Maximum number of waiters that the head of a queue invites to make an attempt at the same time.
 
