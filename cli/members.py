@@ -138,7 +138,10 @@ def remove(name: str, force: bool, reason: str) -> None:
 
 
 def _own_removal(name: str) -> dict[str, str] | None:
-    """Return the record of this host's node if it is the member `name`, and has stopped because it was removed."""
+    """Return a result for `members remove` if this host's own node is `name`, and knows that it was removed.
+
+    Such a node has stopped, so it cannot answer the command. Returns None in any other case.
+    """
     from raftcluster.lifecycle import host_teardown
 
     with suppress(RaftclusterError):

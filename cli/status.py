@@ -116,7 +116,7 @@ def _show_step(step: NextStep) -> None:
 
 
 def _notable(values: Mapping[str, Any] | None, without: Collection[str] = ()) -> dict[str, Any]:
-    """Return the values that are not zero or empty, except those named in `without`. False counts as a value."""
+    """Return the values that are not zero, empty or None, except those named in `without`. False is kept."""
     return {name: each for name, each in (values or {}).items() if (each or each is False) and name not in without}
 
 

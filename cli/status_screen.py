@@ -64,7 +64,7 @@ def observers_line(status: NodeStatus) -> str:
 def status_lines(status: NodeStatus, before: NodeStatus, seconds: float) -> list[str]:
     """Return the lines of the status screen, starting with the alarms.
 
-    Rates are measured since `before`, the status from `seconds` ago.
+    `before` is the status as it was `seconds` ago. The rates are computed from the difference between the two.
     """
     health = raftcluster.NodeHealth.from_status(status)
     lines = [f"{each.level.upper()} {each}" for each in health.alarms] or [f"OK {health.summary}"]

@@ -53,7 +53,10 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
 
 
 def _losses(path: Path, node: LocalNode) -> list[str]:
-    """Describe the data that may exist nowhere else. A host without a quorum cannot know what the others have."""
+    """Return a description of each kind of data that would be deleted and may exist nowhere else.
+
+    The wording is conditional, because a host without a quorum cannot know what the other members have.
+    """
     losses = []
     if node.has_tables:
         loss = "this host's copy of the data of " + (f"cluster {node.cluster}" if node.cluster else "its cluster")

@@ -83,7 +83,10 @@ def find_misspellings(environment: Mapping[str, str], options: Collection[str]) 
 
 
 def _is_service_link(variable: str, value: str) -> bool:
-    """Return whether this looks like a variable that Kubernetes sets for a service, whose name may match our prefix."""
+    """Return whether this looks like one of the variables that Kubernetes sets for each service.
+
+    They are named after the service, so they can start with `PREFIX` without being meant for raftcluster.
+    """
     return bool(_SERVICE_LINK.fullmatch(variable)) or (variable.endswith("_PORT") and value.startswith(_LINK_SCHEMES))
 
 

@@ -178,7 +178,10 @@ class ReplicaStatus(TypedDict):
     cluster_time_ms: int
     """The cluster time, in milliseconds since 1970."""
     clock_skews: dict[str, float]
-    """Offset of each member's wall clock in seconds, by member id. Known only to the leader."""
+    """How far each member's wall clock is ahead of the quorum's median, in seconds, by member id.
+
+    Known only to the leader.
+    """
     storage: str
     """Health of the node's storage: `ok`, `full` or `failed`."""
     failure: str | None
@@ -228,11 +231,11 @@ class FilesStatus(TypedDict):
     folder: str
     revision: int
     problems: dict[str, str]
-    """For each file that differs from the cluster's copy, the reason, by file name."""
+    """The files that could not be brought up to date with the cluster's copy. Maps each name to the reason."""
     warnings: dict[str, str]
-    """Maps the name of each file that Postfix cannot use, or whose changes it would miss, to the reason and remedy."""
+    """The files that Postfix cannot use, or whose changes it would miss. Maps each name to the reason and remedy."""
     left_over: list[str]
-    """Files that are no longer shared."""
+    """Names of the files that are still in the folder, but are no longer shared."""
 
 
 class QuarantineStatus(TypedDict):
