@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 from weakref import WeakSet
 
+from raftcluster.codec import Value
 from raftcluster.errors import FrameError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of
@@ -97,7 +98,8 @@ class Acceptor:
                 kind = self._greet_member(stream, credentials, certificate, deadline)
             if kind != RAFT:
                 with self._hold_slot(stream, kind if stream.peer else _UNAUTHENTICATED):
-                    stream.send(self._trust.hello(kind), deadline - time.monotonic())
+                    hello = self._hello_to_joiner() if certificate is None else self._trust.hello(kind)
+                    stream.send(hello, deadline - time.monotonic())
                     on_authenticated()
                     self.handlers[kind](stream)
                 stream.close()
@@ -166,8 +168,7 @@ class Acceptor:
         """Exchange hellos with a peer that has no certificate."""
         if not self._rate.take(host):
             raise Refused("rate", "too many connections without a certificate", remedy="wait a few seconds")
-        ours = self._trust.hello(JOIN)
-        ours.pop(handshake.ROSTER, None)  # An attacker could use it to test guesses of the secret.
+        ours = self._hello_to_joiner()
         stream.send({**ours, "root": credentials.root}, deadline - time.monotonic())
         stream.ends = time.monotonic() + limits.JOIN_SECONDS
         theirs = stream.receive(deadline - time.monotonic())
@@ -175,6 +176,12 @@ class Acceptor:
             raise Refused("certificate-required", f"a {theirs['kind']!r} connection needs a certificate")
         handshake.check_hello(ours, theirs, (JOIN,) if JOIN in self.handlers else ())
         return JOIN
+
+    def _hello_to_joiner(self) -> dict[str, Value]:
+        """Return this node's hello for a peer that has no certificate."""
+        hello = self._trust.hello(JOIN)
+        hello.pop(handshake.ROSTER, None)  # An attacker could use it to test guesses of the secret.
+        return hello
 
     @contextmanager
     def _hold_slot(self, stream: Stream, kind: str) -> Iterator[None]:

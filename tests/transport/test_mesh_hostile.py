@@ -679,6 +679,18 @@ def test_public_clients_keep_no_member_out(siege: Siege) -> None:
         assert mover.hear() == {"heard": "moved"}
 
 
+def test_a_public_client_never_sees_the_digest_of_the_roster(siege: Siege) -> None:
+    """With the digest, it could test guesses of the roster's secret offline."""
+    siege.a.mesh.describe({handshake.ROSTER: b"digest"})
+    with siege.attack(None) as client:
+        assert handshake.ROSTER not in client.hear()
+        client.hello(kind=handshake.JOIN)
+        assert handshake.ROSTER not in client.hear()
+    with siege.member() as member:
+        member.hello(kind=handshake.JOIN)
+        assert member.hear()[handshake.ROSTER] == b"digest"
+
+
 def test_a_public_client_may_not_send_long_frames(siege: Siege) -> None:
     with siege.attack(None) as attacker:
         attacker.hear()
