@@ -125,11 +125,10 @@ def _show_status(status: NodeStatus) -> None:
     if step := status.get("next_step"):
         _show_step(step)
     leader = next((row["name"] for row in status["members"] if row["id"] == status["leader"]), status["leader"])
-    facts = {
+    cluster = status.get("cluster")
+    facts: dict[str, object] = {
         "node": f"{status['name']} ({status['id']})",
-        "cluster": f"{cluster} ({status['cluster_id']})"
-        if (cluster := status.get("cluster"))
-        else status["cluster_id"],
+        "cluster": f"{cluster} ({status['cluster_id']})" if cluster else status["cluster_id"],
         "role": status["role"],
         "leader": leader or "none: no quorum, or an election is in progress",
         "preferred": ", ".join(status.get("preferred", ())),

@@ -249,8 +249,7 @@ PARTS = {
 INTERNAL = {
     "objects.Replicated": "apply tick",
     "Migration": "latest name feature",
-    "Node": "facts objects mesh backups verification backup_content bury directory extensions own_vote supervision "
-    "teardown",
+    "Node": "facts objects mesh backups verification backup_content bury",
     "Worker": "connection release patience result error outgoing know request stream greylist config",
     "Client": "connection release patience result error outgoing know request stream",
     "WorkerServer": "speaks_first streams threads about facts author opened refusal closed asked trouble",

@@ -8,7 +8,7 @@ from functools import partial
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from raftcluster.codec import Value, plain_copy
@@ -85,11 +85,13 @@ class CoreNodeApi(Closing):
     mesh: Mesh
     """This node's links to the other members."""
 
-    directory: DataDirectory
-    extensions: Extensions
-    own_vote: OwnVote
-    supervision: Supervision
-    teardown: ClusterDestruction
+    if TYPE_CHECKING:  # These are for the library's own use. As real annotations, they would look like public API.
+        directory: DataDirectory
+        extensions: Extensions
+        own_vote: OwnVote
+        supervision: Supervision
+        teardown: ClusterDestruction
+
     _audit_trails: list[AuditTrail]
     _auditor: Auditor
     _leader_view: LeaderView
