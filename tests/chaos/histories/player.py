@@ -87,6 +87,7 @@ class Player:
     def _settle(self) -> None:
         """Follow the advice until all is OK, and check that all acknowledged data is on every host, old and new."""
         site = self._site
+        self._stop_writing()  # The latest write is always still on its way to some host.
         if not self._is_quiet():
             self._operator.follow_advice()
             wait_for(self._is_quiet, Rule.ADVICE, "the certificates are still being renewed")
