@@ -111,7 +111,6 @@ class NodeMembership:
             answer=self.destruction.answer,
             members=lambda: self.members,
             linked=lambda: voters.quorum().up,
-            is_down=voters.is_down,
             catching_up=catching_up,
             form=self._inviter.answer if self._inviter else None,
         )

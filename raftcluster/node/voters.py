@@ -12,7 +12,6 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.errors import Unavailable
-from raftcluster.internal import limits
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation.reconciler import VoterStatus
 from raftcluster.membership.state.records import rejected
@@ -52,11 +51,6 @@ class EngineVoters:
             if is_steady or time.monotonic() >= end:
                 return quorum
             threading.Event().wait(POLL_INTERVAL)
-
-    def is_down(self, node_id: str) -> bool:
-        """Return True if this node has had no link to a member for longer than a restart takes."""
-        gap = self._runtime.call(lambda replica: replica.unlinked_for(node_id))
-        return gap is not None and gap >= limits.DOWN_SECONDS
 
     @staticmethod
     def _quorum(replica: Replica) -> Quorum:

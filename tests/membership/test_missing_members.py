@@ -15,8 +15,10 @@ from raftcluster.cli.main import main
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
-from raftcluster.membership.api import FEATURE_TIMEOUT, Members
+from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
+from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.member_commands import RENAME_MEMBER
+from raftcluster.membership.trust import generations
 from raftcluster.node import voters
 from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import SECONDS, Cluster
@@ -47,19 +49,33 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
         token, spare = invited.stdout.strip(), node.members.invite("mx3")
         node.members.invite("mx4")
         how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
-        generations = node.certs.show().generations
         with monkeypatch.context() as patch:
-            patch.setattr(limits, "DOWN_SECONDS", voters.RELINK_SECONDS / 2)  # The refusals have taken longer.
+            for module in (generations, decisions):
+                patch.setattr(module, "COLLECT_TIMEOUT_MS", 1_000)
             with pytest.raises(Rejected, match=f"has no link to {dead}") as refused:
                 raftcluster.join(tmp_path / "new", token=token, **how)
         assert refused.value.code == "aborted" and "members remove" in refused.value.remedy
-        assert node.certs.show().generations == generations, "no generation was started"
 
         # The remedy works with the same token, and the second token for the name does not outlast the member.
         node.members.remove(dead, wait_s=SECONDS)
         raftcluster.join(tmp_path / "new", token=token, **how)
         node.members.remove("mx3", wait_s=SECONDS)
         assert {each.token_id for each in node.tokens.list() if each.revoked} == {spare.id}
+
+
+def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 3) as cluster, ThreadPoolExecutor(1) as pool:
+        node = cluster.nodes[cluster.leader()]
+        number = (cluster.leader() + 1) % 3
+        cluster.stop(number)
+        eventually(lambda: len(node.mesh.links()) == 1, SECONDS)
+        monkeypatch.setattr(limits, "DOWN_SECONDS", 0.0)
+        monkeypatch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1000 * SECONDS)
+        how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
+        joining = pool.submit(raftcluster.join, tmp_path / "new", token=node.members.invite("mx3"), **how)
+        eventually(lambda: read(node).pending is not None or joining.done(), SECONDS)
+        cluster.start(number, ready_seconds=0)
+        assert "mx3" in joining.result().members
 
 
 def test_a_removal_waits_for_a_link_that_has_just_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -33,7 +33,7 @@ from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.joining.missing_voters import refusal_for_missing_voters
 from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import lacking
-from raftcluster.membership.state.records import Invitation, Member, differences, rejected
+from raftcluster.membership.state.records import Generation, Invitation, Member, differences, rejected
 from raftcluster.membership.state.tables import ClusterTables, ClusterView, expect
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS, busy, check_key_accepted
 from raftcluster.membership.trust.manifests import ManifestLink, is_endorsed
@@ -73,7 +73,6 @@ class Admission:
         answer: Callable[[Stream, dict[Any, Value]], Value] | None = None,
         members: Callable[[], Members] | None = None,
         linked: Callable[[], Collection[str]] | None = None,
-        is_down: Callable[[str], bool] = lambda node_id: False,
         catching_up: Callable[[], Collection[str]] = tuple,
         form: Callable[[Stream, bytes, Value], None] | None = None,
     ) -> None:
@@ -82,11 +81,9 @@ class Admission:
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
         a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
         returns the API used to remove a member that rejoins. `linked()` returns the members that are up, and
-        `catching_up()` those among them that are still receiving the cluster's data. `is_down(node_id)` is true for a
-        member that has had no link for longer than a restart takes.
+        `catching_up()` those among them that are still receiving the cluster's data.
         """
         self._linked = linked
-        self._is_down = is_down
         self._catching_up = catching_up
         self._form = form
         self._host = host
@@ -171,12 +168,7 @@ class Admission:
             )
             if view.facts is None or node_id not in view.live():
                 if admitting is not None and admitting.phase == "aborted":
-                    raise rejected(
-                        "aborted",
-                        f"generation {number} was aborted: {admitting.reason}",
-                        remedy="take the step that raftcluster status shows on a member; "
-                        "then join again with the same token and directory",
-                    )
+                    raise self._abort_refusal(view, admitting)
                 raise rejected(Removed.code, "this node was removed before it received its certificate")
             # The newest certificate is preferred. The node needs both roots, since members may still present either.
             minted = view.minted_generations()
@@ -195,6 +187,16 @@ class Admission:
                 progress(text)
                 last_text = text
         raise Unavailable(f"generation {number} was not issued within {seconds:g} s", remedy="try again")
+
+    def _abort_refusal(self, view: ClusterView, generation: Generation) -> Rejected:
+        """Return the refusal for a new host whose generation was aborted. It names the voters that are down."""
+        text = f"generation {generation.number} was aborted: {generation.reason}"
+        step = "take the step that raftcluster status shows on a member"
+        up = view.live() if self._linked is None else self._linked()
+        missing = refusal_for_missing_voters(view, self._host.name, lambda node_id: node_id not in up)
+        if missing is not None:
+            text, step = f"{text}; {missing.message}", missing.remedy
+        return rejected("aborted", text, remedy=f"{step}; then join again with the same token and directory")
 
     def begin(
         self, command: Value, progress: Progress = lambda text: None, prepare: Callable[[], None] = lambda: None
@@ -357,19 +359,16 @@ class Admission:
 
         A generation that `begin` starts would be aborted if a member did not respond. This one leaves out the learners
         that are down, which are readmitted when they start. If the joiner is a rejoining member, all members that are
-        down are left out, because they may have to rejoin as well. Any other joiner is refused while a voter is down
-        (see `missing_voters`).
+        down are left out, because they may have to rejoin as well.
+
+        A voter that has no link to this node does not prevent the attempt. It may be linked to the leader, or return
+        before the generation is aborted.
         """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
         if token is None or token.used_by is not None or token.revoked or token.expires <= view.time:
             return
         is_rejoining = "former" in asked
-        # A pending generation may yet leave the voter out, and so does a removal.
-        if not is_rejoining and view.pending is None and not view.removing:
-            refusal = refusal_for_missing_voters(view, self._host.name, self._is_down)
-            if refusal is not None:
-                raise refusal
         absent = self._absent_learners(view)
         if not is_rejoining and not absent:
             return
