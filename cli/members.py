@@ -55,14 +55,15 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
 
 
 def _show_invitation(invited: IssuedInvitationDict) -> None:
+    """Print the instructions and then the token, which scripts may take from the last line of the merged output."""
+    with suppress(RaftclusterError):  # The token is valid either way.
+        _warn_of_missing_voters()
     command = shlex.join(["raftcluster", "join", output.address(invited), "--node", invited["name"]])
     if invited.get("needs_app"):
         command += " --app MODULE:NAME"
     output.echo(f"On {invited['name']} run:  {command}", err=True)
     output.echo("and paste this token when prompted, or pipe it to standard input:", err=True)
     output.echo(invited["token"])
-    with suppress(RaftclusterError):  # The token is valid either way.
-        _warn_of_missing_voters()
 
 
 def _warn_of_missing_voters() -> None:

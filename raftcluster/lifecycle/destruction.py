@@ -41,6 +41,7 @@ from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 from raftcluster.membership.teardown.destruction_recorder import DestructionRecorder
 from raftcluster.membership.teardown.tombstone import Archive, DestructionStatement, find_tombstone
+from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.membership.trust.manifests import is_endorsed, majority
@@ -128,7 +129,7 @@ class ClusterDestruction:
         if quorum.has_quorum() and view.head is not None and not self._can_sign(view):
             absent = view.chain_voters().keys() - quorum.up
             down = sorted(each.name for each in view.live().values() if each.node_id in absent)
-            raise rejected(
+            raise try_again(
                 "endorsement-needed",
                 f"too few members are up to sign the tombstone; down: {', '.join(down)}",
                 subject=facts_of(view).name,

@@ -18,7 +18,7 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
 from raftcluster.internal.system.volumes import own_names
 from raftcluster.membership.teardown.cleanup import MARKER
-from raftcluster.membership.teardown.destruction import DESTROY_TIMEOUT, UNSIGNED_REMEDY
+from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
 from raftcluster.storage.directory import DESTROYED
 
 POLL_SECONDS: Final = 0.2
@@ -48,7 +48,7 @@ def follow(
     """
     last: Report = {}
     began = seen = time.monotonic()
-    while (waited := time.monotonic() - began) < TEARDOWN_SECONDS:
+    while time.monotonic() - began < TEARDOWN_SECONDS:
         try:
             report = read_progress()
         except (NotRunning, OutcomeUnknown, Unavailable, MissingPrivilege) as error:
@@ -65,9 +65,9 @@ def follow(
                 on_change(report)
             last = report
             seen = time.monotonic()
-            if waited >= DESTROY_TIMEOUT and len(report.get("signed", ())) < report.get("needed", 0):
-                raise _unfinished("too few voters have signed the tombstone", directory, UNSIGNED_REMEDY)
         threading.Event().wait(POLL_SECONDS)
+    if len(last.get("signed", ())) < last.get("needed", 0):
+        raise _unfinished("too few voters have signed the tombstone", directory, UNSIGNED_REMEDY)
     raise _unfinished(f"it has not finished after {TEARDOWN_SECONDS:.0f} s", directory, "run raftcluster destroy again")
 
 

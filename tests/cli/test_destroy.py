@@ -239,13 +239,13 @@ def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
     def signer_is_gone(*_: object) -> None:
         raise raftcluster.Unavailable("the test withholds the signature")
 
-    monkeypatch.setattr(teardown_watch, "DESTROY_TIMEOUT", 0.0)
     with Cluster(tmp_path / "hosts", 2) as cluster:
         path = cluster.path(0)
         cluster.stop(0)
         running.enter_context(Service(path, policy=None, ready_seconds=SECONDS, give_up_vote=False))
         with monkeypatch.context() as patched:
             patched.setattr(DestructionRecorder, "signing", signer_is_gone)
+            patched.setattr(teardown_watch, "TEARDOWN_SECONDS", 0.5)
             for is_repeated in (False, True):
                 if is_repeated:
                     cluster.stop(1)
@@ -266,6 +266,7 @@ def test_a_quorum_that_cannot_endorse_is_refused_by_destroy_and_can_be_recovered
         # The chain goes on naming four voters, as it does for a moment during every removal.
         monkeypatch.setattr(decisions, "_is_time_to_renew", lambda view, local: False)
         monkeypatch.setattr(promotion, "wanted_voters", lambda voters, members: voters)
+        monkeypatch.setattr("raftcluster.membership.api.RENEWAL_TIMEOUT", 0.0)
         node = cluster.nodes[0]
         cluster.stop(3)
         with suppress(raftcluster.InProgress):
@@ -276,7 +277,7 @@ def test_a_quorum_that_cannot_endorse_is_refused_by_destroy_and_can_be_recovered
 
         cluster.stop(2)
         eventually(lambda: not any(row["linked"] for row in node.status()["members"] if row["name"] == "mx2"))
-        with pytest.raises(raftcluster.Rejected, match=r"down: mx2.*destroy --this-host"):
+        with pytest.raises(raftcluster.TryAgain, match=r"down: mx2.*destroy --this-host"):
             node.destroy("test", every_node=True)
         assert node.teardown.progress() == {"event_id": None}
         cluster.stop(0)

@@ -46,6 +46,7 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
             server.start()
             invited = CliRunner().invoke(main, ["-C", str(node.directory.path), "invite", "mx3"])
         assert invited.exit_code == 0 and f"first start or remove {dead}" in invited.stderr
+        assert invited.output.endswith(invited.stdout), "the token is the last line of the merged output"
         token, spare = invited.stdout.strip(), node.members.invite("mx3")
         node.members.invite("mx4")
         how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
