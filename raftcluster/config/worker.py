@@ -109,7 +109,7 @@ def _read_values(call: Callable[..., Value], prefix: str, node: str | None, cons
 class _PollingReconciler(ConfigReconciler):
     """A worker's reconciler, which polls the configuration's revision.
 
-    A watch would cost a release 0.2 node one thread per worker.
+    It polls because a node running release 0.2 would need one thread per worker to serve a watch.
     """
 
     def __init__(self, client: StreamClient) -> None:

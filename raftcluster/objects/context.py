@@ -83,7 +83,7 @@ class Context(Protocol):
         """Return a `Sender` that collects and sends many calls of a command."""
 
     def follow(self, table: str, since: int | None) -> Iteration[Value]:
-        """Return an iterator over the table's changes after the number `since`, or future ones if it is None."""
+        """Return an iterator over the table's changes after sequence number `since`, or only new ones if it is None."""
 
     async def afollow(self, table: str, since: int | None) -> AsyncIteration[Value]:
         """The asyncio version of `follow`, for `async for`."""

@@ -103,7 +103,8 @@ class Admission:
     def with_unknown_key(self) -> set[str]:
         """Return the ids of members that recently requested readmission with a key that is no longer theirs.
 
-        Any host can ask in a member's name, so use this only for advice about a member that runs without a link.
+        Any host can claim to be a member, so the result is only a hint. Use it only to explain to the operator why a
+        running member is not connected.
         """
         since = time.monotonic() - KEY_REFUSAL_RETENTION
         return {member for member, refused in self._key_refusals.copy().items() if refused > since}

@@ -244,9 +244,9 @@ def _step(
 
 
 def _may_have_stale_view(situation: Situation) -> bool:
-    """Return True if this host should refer the operator to a running member instead of giving advice itself.
+    """Return True if this host's view of the cluster may be too stale to tell whether the host can be replaced.
 
-    That is the case if its view of the cluster may be out of date, so that it cannot tell whether it can be replaced.
+    The operator is then referred to a running member for advice.
     """
     if situation.having(MemberStanding.RECOVERED):
         return False

@@ -15,7 +15,7 @@ from raftcluster.node.alarms.conditions import NodeSample
 from raftcluster.node.alarms.fitness import BEHIND_SECONDS
 
 DEGRADED_SECONDS: Final = 5.0
-"""How long checks must keep being answered without the cluster before the node counts as degraded.
+"""How long the node must keep answering checks without the cluster before it counts as degraded.
 
 This is longer than a leader change takes.
 """

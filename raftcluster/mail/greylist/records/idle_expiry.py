@@ -19,7 +19,7 @@ A small site writes an entry every hour anyway, so it needs no additional ones.
 POLL_INTERVAL: Final = 60.0
 """Seconds between polls for overdue keys."""
 ENTRY_INTERVAL_MS: Final = pace.LONGEST_STEP_MS // 2
-"""Maximum interval between steps of overdue expiry. After that, this task proposes a command to drive it."""
+"""While expiry is behind, how long it may go without progress before this task proposes a `sweep` command."""
 
 
 class IdleExpiry(Background):

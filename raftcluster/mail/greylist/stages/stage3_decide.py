@@ -215,8 +215,8 @@ class Decider:
     ) -> None:
         """Decide using this node's own table.
 
-        If the table cannot decide a mail, for example because it is full, the mail gets a degraded verdict. Its item of
-        `errors` supplies the reason.
+        If the table cannot decide a mail, for example because the table is full, the mail gets a degraded verdict. Its
+        reason comes from the corresponding item in `errors`.
         """
         lists = []
         for start in range(0, len(batch.mails), GROUP):

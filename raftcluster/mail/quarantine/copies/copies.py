@@ -463,7 +463,7 @@ class Copies(Background):
     def _prune_backlog(self) -> None:
         """Drop backlog entries whose messages arrived by another route, so that the alarm clears soon.
 
-        This checks only a sample of the backlog. The periodic survey checks all of it.
+        Stops at the first batch in which no such message is found. The periodic survey checks the whole backlog.
         """
         for ids in self._backlog.batches(_ROWS):
             if not any(map(self._store.has_noted, ids)) or len(self._still_missing(ids)) == len(ids):
